@@ -272,8 +272,9 @@ impl SchedulingLoop {
                 self.metrics.attempt("scheduled", started.elapsed());
                 let text = format!("Successfully assigned {} to {node}", meta.key());
                 let regarding = ObjectRef::new(known::pods(), meta);
+                let is_normal = true;
                 self.recorder
-                    .action(regarding, true, "Scheduled", "Binding", text);
+                    .action(regarding, is_normal, "Scheduled", "Binding", text);
                 tracing::debug!(pod = meta.key(), node, "bound");
             }
             Err(e) => {
@@ -326,9 +327,10 @@ impl SchedulingLoop {
         let not_preempted = preemption.as_ref().err().map_or("", |e| e.message.as_str());
         let message = fit_error.message_with_deallocation(deallocation, not_preempted);
         tracing::debug!(pod = pod.metadata.key(), message, "the pod fits on no node");
+        let is_normal = false;
         self.recorder.action(
             ObjectRef::new(known::pods(), &pod.metadata),
-            false,
+            is_normal,
             "FailedScheduling",
             "Scheduling",
             truncated(&message),

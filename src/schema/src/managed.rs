@@ -78,16 +78,16 @@ impl VersionChanges {
         new: &Value,
         ignored: Option<&FieldSet>,
     ) -> VersionChanges {
-        let mut found = compare_objects(SchemaCursor::root(schema), old, new);
+        let mut comparison = compare_objects(SchemaCursor::root(schema), old, new);
         if let Some(ignored) = ignored {
-            found.subtract_trees(ignored);
+            comparison.subtract_trees(ignored);
         }
-        let mut changed = found.modified;
-        changed.union_with(found.added);
+        let mut changed = comparison.modified;
+        changed.union_with(comparison.added);
         VersionChanges {
             api_version: api_version.to_owned(),
             changed,
-            removed: found.removed,
+            removed: comparison.removed,
         }
     }
 }
@@ -102,12 +102,12 @@ pub fn manager_api_versions(object: &Value) -> BTreeSet<&str> {
 }
 
 impl WriteContext<'_> {
-    fn own_changes(&self, found: Comparison) -> VersionChanges {
+    fn own_changes(&self, comparison: Comparison) -> VersionChanges {
         let Comparison {
             removed,
             modified: mut changed,
             added,
-        } = found;
+        } = comparison;
         changed.union_with(added);
         VersionChanges {
             api_version: self.api_version.to_owned(),
@@ -116,12 +116,11 @@ impl WriteContext<'_> {
         }
     }
 
-    /// The changes of the write in this manager's API version. `own` holds the changes in the
-    /// version of the write.
-    fn changes_for<'s>(&'s self, owner: &Manager, own: &'s VersionChanges) -> &'s VersionChanges {
+    /// The changes of the write in this manager's API version. `written` holds the changes in the version of the write.
+    fn changes_for<'s>(&'s self, owner: &Manager, written: &'s VersionChanges) -> &'s VersionChanges {
         let mut versions = self.versions.iter();
-        let of_owner = versions.find(|v| v.api_version == owner.api_version);
-        of_owner.unwrap_or(own)
+        let in_owner_version = versions.find(|v| v.api_version == owner.api_version);
+        in_owner_version.unwrap_or(written)
     }
 
     fn as_manager(&self, operation: Operation, fields: FieldSet) -> Manager {
@@ -223,11 +222,11 @@ pub fn on_write(schema: &Schema, old: Option<&Value>, new: &mut Value, ctx: &Wri
     let cursor = SchemaCursor::root(schema);
     let given = managers::take(new);
     let live = old.and_then(|o| get(o, &MANAGED_FIELDS));
-    let found = match old {
+    let comparison = match old {
         Some(old) => differences(cursor, old, new, ctx),
         None => differences(cursor, &empty_object(cursor), new, ctx),
     };
-    if found.is_empty() && live.is_some() && given.as_ref() == live {
+    if comparison.is_empty() && live.is_some() && given.as_ref() == live {
         managers::set(new, given);
         return;
     }
@@ -235,22 +234,23 @@ pub fn on_write(schema: &Schema, old: Option<&Value>, new: &mut Value, ctx: &Wri
     if owners.is_empty() && old.is_some_and(|o| !uid(o).is_empty()) {
         return;
     }
-    if !found.is_empty() {
-        let own = ctx.own_changes(found);
+    if !comparison.is_empty() {
+        let written = ctx.own_changes(comparison);
         for owner in &mut owners {
-            let changes = ctx.changes_for(owner, &own);
+            let changes = ctx.changes_for(owner, &written);
             owner.fields.subtract(&changes.changed);
             owner.fields.subtract(&changes.removed);
         }
         owners.retain(|o| !o.fields.is_empty());
-        if !own.changed.is_empty() {
-            managers::add(&mut owners, ctx.as_manager(Operation::Update, own.changed));
+        if !written.changed.is_empty() {
+            managers::add(&mut owners, ctx.as_manager(Operation::Update, written.changed));
         }
         managers::cap(&mut owners);
     }
     managers::encode(new, owners);
 }
 
+/// The managers before a write: those that the client has sent (`given`) if they are usable, else those of the stored object.
 fn owners_before(given: Option<Value>, live: Option<&Value>, subresource: &str) -> Vec<Manager> {
     let live = || managers::decode(live.cloned()).unwrap_or_default();
     match given {
@@ -281,11 +281,11 @@ fn differences(
     new: &Value,
     ctx: &WriteContext<'_>,
 ) -> Comparison {
-    let mut found = compare_objects(cursor, old, new);
+    let mut comparison = compare_objects(cursor, old, new);
     if let Some(ignored) = ctx.ignored {
-        found.subtract_trees(ignored);
+        comparison.subtract_trees(ignored);
     }
-    found
+    comparison
 }
 
 /// If `new` differs from `old` only in the times of managed fields, restores the times of `old`, so
@@ -299,10 +299,10 @@ pub fn keep_times_if_unchanged(old: &Value, new: &mut Value) {
     };
     let same_but_time = |a: &Value, b: &Value| match (a.as_object(), b.as_object()) {
         (Some(a), Some(b)) => {
-            let known = |m: &'_ serde_json::Map<String, Value>| {
+            let len_without_time = |m: &'_ serde_json::Map<String, Value>| {
                 m.len() - usize::from(m.contains_key("time"))
             };
-            known(a) == known(b) && a.iter().all(|(k, v)| k == "time" || b.get(k) == Some(v))
+            len_without_time(a) == len_without_time(b) && a.iter().all(|(k, v)| k == "time" || b.get(k) == Some(v))
         }
         _ => a == b,
     };
@@ -351,21 +351,21 @@ pub fn apply(
     let mut owners = managers::decode(managers::take(&mut live)).unwrap_or_default();
     if owners.is_empty() {
         // Existing fields without an owner get one, so that changes of them are conflicts.
-        let found = differences(cursor, &empty_object(cursor), &live, ctx);
-        let mut fields = found.modified;
-        fields.union_with(found.added);
-        let before = WriteContext {
+        let comparison = differences(cursor, &empty_object(cursor), &live, ctx);
+        let mut fields = comparison.modified;
+        fields.union_with(comparison.added);
+        let first_owner = WriteContext {
             manager: BEFORE_FIRST_APPLY,
             ..*ctx
         };
-        owners.push(before.as_manager(Operation::Update, fields));
+        owners.push(first_owner.as_manager(Operation::Update, fields));
         owners.retain(|o| !o.fields.is_empty());
     }
     let mut object = match apply_as(cursor, &live, config, &owners, ctx, force) {
         Err(ApplyError::Conflicts(conflicts)) if ctx.manager == KUBECTL => {
-            let left = not_last_applied(cursor, &live, conflicts);
-            if !left.is_empty() {
-                return Err(ApplyError::Conflicts(left));
+            let remaining = not_last_applied(cursor, &live, conflicts);
+            if !remaining.is_empty() {
+                return Err(ApplyError::Conflicts(remaining));
             }
             apply_as(cursor, &live, config, &owners, ctx, true)
         }
@@ -377,6 +377,7 @@ pub fn apply(
     Ok(object)
 }
 
+/// Merges and prunes as [`apply`] describes. With `force`, fields of other managers are taken over instead of causing conflicts.
 fn apply_as(
     cursor: SchemaCursor<'_>,
     live: &Value,
@@ -390,30 +391,30 @@ fn apply_as(
         fields.subtract_trees(ignored);
     }
     let mut applier = ctx.as_manager(Operation::Apply, fields);
-    let before = owners.iter().find(|o| o.is(&applier));
+    let previous = owners.iter().find(|o| o.is(&applier));
     let mut others: Vec<Manager> = owners.iter().filter(|o| !o.is(&applier)).cloned().collect();
 
     let merged = merge(Some(cursor), Some(live), config);
-    let mut object = match before {
+    let mut object = match previous {
         // Fields that no manager can own count as applied. Otherwise `metadata` would be pruned
         // along with the name.
-        Some(before) => prune(cursor, merged, &before.fields, &applier, &others),
+        Some(previous) => prune(cursor, merged, &previous.fields, &applier, &others),
         None => merged,
     };
     strip(&mut applier.fields);
 
-    let own = ctx.own_changes(differences(cursor, live, &object, ctx));
+    let written = ctx.own_changes(differences(cursor, live, &object, ctx));
     if !force {
         let conflicts: Vec<Conflict> = others
             .iter()
-            .flat_map(|o| conflicts_with(o, &ctx.changes_for(o, &own).changed))
+            .flat_map(|o| conflicts_with(o, &ctx.changes_for(o, &written).changed))
             .collect();
         if !conflicts.is_empty() {
             return Err(ApplyError::Conflicts(conflicts));
         }
     }
     for other in &mut others {
-        let changes = ctx.changes_for(other, &own);
+        let changes = ctx.changes_for(other, &written);
         other.fields.subtract(&changes.changed);
         other.fields.subtract(&changes.removed);
     }
@@ -421,7 +422,7 @@ fn apply_as(
     drop_nulls(Some(cursor), &mut object);
     if object == *live {
         // The object is unchanged except possibly for its ownership, so the time is kept.
-        applier.time = before.map(|b| b.time.clone()).unwrap_or_default();
+        applier.time = previous.map(|b| b.time.clone()).unwrap_or_default();
     }
     others.push(applier);
     managers::encode(&mut object, others);
@@ -443,7 +444,7 @@ fn conflicts_with(owner: &Manager, changed: &FieldSet) -> Vec<Conflict> {
 fn prune(
     cursor: SchemaCursor<'_>,
     merged: Value,
-    before: &FieldSet,
+    previously_applied: &FieldSet,
     applier: &Manager,
     others: &[Manager],
 ) -> Value {
@@ -452,23 +453,23 @@ fn prune(
     others
         .iter()
         .for_each(|o| owned.union_with(o.fields.clone()));
-    if before.is_subset(&owned) {
+    if previously_applied.is_subset(&owned) {
         return merged;
     }
-    let before = before.clone().with_declared_ancestors(cursor);
+    let previously_applied = previously_applied.clone().with_declared_ancestors(cursor);
     let owned = owned.with_declared_ancestors(cursor);
-    let all = applied_fields(cursor, &merged).with_declared_ancestors(cursor);
-    let left = |object: &Value| applied_fields(cursor, object).with_declared_ancestors(cursor);
+    let merged_fields = applied_fields(cursor, &merged).with_declared_ancestors(cursor);
+    let fields_of = |object: &Value| applied_fields(cursor, object).with_declared_ancestors(cursor);
 
     // Removing an item removes all of its fields. Owned fields are restored first, then the fields
     // that the applier never owned.
-    let mut removed = all.clone();
-    removed.subtract(&left(&remove(cursor, &merged, &before)));
+    let mut removed = merged_fields.clone();
+    removed.subtract(&fields_of(&remove(cursor, &merged, &previously_applied)));
     removed.subtract(&owned);
     let pruned = remove(cursor, &merged, &removed);
-    let mut removed = all;
-    removed.subtract(&left(&pruned));
-    remove(cursor, &merged, &removed.intersection(&before))
+    let mut removed = merged_fields;
+    removed.subtract(&fields_of(&pruned));
+    remove(cursor, &merged, &removed.intersection(&previously_applied))
 }
 
 /// The conflicts on fields that client-side `kubectl apply` did not write.

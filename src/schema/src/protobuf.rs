@@ -117,6 +117,7 @@ pub fn encode_list(
 
 /// Wraps an encoded message in the magic prefix and a `runtime.Unknown`.
 fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
+    // The fields of `Unknown`: 1 `typeMeta` (1 `apiVersion`, 2 `kind`), 2 `raw`, 3 `contentEncoding`, 4 `contentType`.
     let mut type_meta = Vec::new();
     put_bytes(&mut type_meta, 1, api_version.as_bytes());
     put_bytes(&mut type_meta, 2, kind.as_bytes());
@@ -141,6 +142,7 @@ fn decode_within(body: &[u8], budget: &mut Budget) -> Result<Decoded, ProtobufEr
     let envelope = body.strip_prefix(MAGIC).ok_or(ProtobufError::NoMagic)?;
     let (mut api_version, mut kind, mut raw, mut content_type) =
         (String::new(), String::new(), &[][..], String::new());
+    // The field numbers are explained in the function `envelope`.
     let mut reader = Reader::new(envelope);
     while let Some(field) = reader.field()? {
         match field.number {

@@ -11,6 +11,7 @@ const WITH_TRAILING_BITS: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
     PAD.with_decode_allow_trailing_bits(true),
 );
+/// Go's layouts of the two kinds of times, which error messages quote.
 const SECONDS: &str = "2006-01-02T15:04:05Z07:00";
 const MICROS: &str = "2006-01-02T15:04:05.000000Z07:00";
 
@@ -46,7 +47,7 @@ pub(crate) fn micro_time(text: &mut String) -> Result<(), String> {
 /// A fast path for `YYYY-MM-DDTHH:MM:SSZ` with numbers that are valid in every month.
 fn is_canonical(text: &[u8]) -> bool {
     let digits = |r: std::ops::Range<usize>| text[r].iter().all(u8::is_ascii_digit);
-    let two = |at: usize| (text[at] - b'0') * 10 + (text[at + 1] - b'0');
+    let two_digits = |at: usize| (text[at] - b'0') * 10 + (text[at + 1] - b'0');
     text.len() == 20
         && text[4] == b'-'
         && text[7] == b'-'
@@ -57,11 +58,11 @@ fn is_canonical(text: &[u8]) -> bool {
         && [0..4, 5..7, 8..10, 11..13, 14..16, 17..19]
             .into_iter()
             .all(digits)
-        && (1..=12).contains(&two(5))
-        && (1..=28).contains(&two(8))
-        && two(11) < 24
-        && two(14) < 60
-        && two(17) < 60
+        && (1..=12).contains(&two_digits(5))
+        && (1..=28).contains(&two_digits(8))
+        && two_digits(11) < 24
+        && two_digits(14) < 60
+        && two_digits(17) < 60
 }
 
 fn parse_time(text: &str, layout: &str) -> Result<Timestamp, String> {

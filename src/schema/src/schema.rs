@@ -202,13 +202,13 @@ impl Schema {
     /// A struct with these properties, in any order.
     pub fn with_properties(self, mut properties: Vec<Property>) -> Schema {
         properties.sort_by(|a, b| a.name.cmp(&b.name));
-        let places = |which: fn(&Property) -> bool| {
-            let all = (0_u16..).zip(&properties).filter(|(_, p)| which(p));
+        let indices_where = |predicate: fn(&Property) -> bool| {
+            let all = (0_u16..).zip(&properties).filter(|(_, p)| predicate(p));
             all.map(|(i, _)| i).collect()
         };
         Schema {
-            never_omitted: places(|p| p.omit == Omit::Never),
-            defaulted: places(Property::sets_default),
+            never_omitted: indices_where(|p| p.omit == Omit::Never),
+            defaulted: indices_where(Property::sets_default),
             properties,
             ..self
         }

@@ -256,15 +256,15 @@ fn number(text: &str) -> Option<Number> {
     if !digits.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
         return None;
     }
-    let (radix, whole) = match digits.as_bytes() {
+    let (radix, integer) = match digits.as_bytes() {
         [b'0', b'x' | b'X', ..] => (16, &digits[2..]),
         [b'0', b'o' | b'O', ..] => (8, &digits[2..]),
         [b'0', b'b' | b'B', ..] => (2, &digits[2..]),
         [b'0', _, ..] => (8, &digits[1..]),
         _ => (10, digits),
     };
-    if whole.starts_with(|c: char| c.is_ascii_alphanumeric())
-        && let Ok(n) = u64::from_str_radix(whole, radix)
+    if integer.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && let Ok(n) = u64::from_str_radix(integer, radix)
     {
         return match negative {
             false => Some(n.into()),
@@ -279,8 +279,8 @@ fn number(text: &str) -> Option<Number> {
     }
     let float: f64 = text.parse().ok()?;
     // `1e3` is the number 1000.
-    let whole = format!("{float:.0}").parse::<i64>().ok();
-    match whole.filter(|_| float.fract() == 0.0) {
+    let integer = format!("{float:.0}").parse::<i64>().ok();
+    match integer.filter(|_| float.fract() == 0.0) {
         Some(n) => Some(n.into()),
         None => Number::from_f64(float),
     }

@@ -78,11 +78,11 @@ impl Dialer {
     /// # Errors
     /// The node refuses or cannot connect, or the tunnel is closed.
     pub async fn dial(&self, host: &str, port: u16) -> Result<Stream, DialError> {
-        let bare = host.trim_matches(['[', ']']);
-        let authority = if bare.contains(':') {
-            format!("[{bare}]:{port}")
+        let unbracketed = host.trim_matches(['[', ']']);
+        let authority = if unbracketed.contains(':') {
+            format!("[{unbracketed}]:{port}")
         } else {
-            format!("{bare}:{port}")
+            format!("{unbracketed}:{port}")
         };
         let uri: Uri = authority
             .parse()

@@ -104,8 +104,9 @@ impl SchedulingLoop {
             let regarding = ObjectRef::new(known::pods(), &pod.metadata);
             let text = format!("running PreBind plugin \"DynamicResources\": {}", chain(e));
             let text = super::truncated(&text);
+            let is_normal = false;
             self.recorder
-                .action(regarding, false, "FailedScheduling", "Scheduling", text);
+                .action(regarding, is_normal, "FailedScheduling", "Scheduling", text);
         })
     }
 
@@ -285,8 +286,9 @@ impl SchedulingLoop {
             if !std::mem::replace(&mut is_recorded, true) {
                 let regarding = ObjectRef::new(known::pods(), &pod.metadata);
                 let text = format!("waiting for binding conditions for device on node {node}");
+                let is_normal = true;
                 self.recorder
-                    .action(regarding, true, "BindingConditionsPending", "Scheduling", text);
+                    .action(regarding, is_normal, "BindingConditionsPending", "Scheduling", text);
             }
             // The next iteration checks the deadline.
             timeout(

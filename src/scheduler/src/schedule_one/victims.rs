@@ -44,8 +44,9 @@ impl SchedulingLoop {
                         pod.metadata.uid, candidate.node
                     );
                     let regarding = ObjectRef::new(known::pods(), &victim.metadata);
+                    let is_normal = true;
                     self.recorder
-                        .action(regarding, true, "Preempted", "Preempting", why);
+                        .action(regarding, is_normal, "Preempted", "Preempting", why);
                 }
                 Err(e) if e.is_not_found() => {}
                 Err(e) => {

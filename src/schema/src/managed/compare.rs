@@ -225,18 +225,18 @@ fn compare_items(
     }
     for (step, (old, new)) in items {
         let mut child = Comparison::default();
-        let mut one =
+        let mut compare_item =
             |old: Option<&Value>, new: Option<&Value>| compare(list.items(), old, new, &mut child);
         match (old.as_slice(), new.as_slice()) {
-            ([] | [_], [] | [_]) => one(old.first().copied(), new.first().copied()),
+            ([] | [_], [] | [_]) => compare_item(old.first().copied(), new.first().copied()),
             // Duplicates are owned as a whole.
             ([_, _, ..], [_, _, ..]) => child.modified.contains_self = old != new,
             ([_, _, ..], _) => {
-                one(None, new.first().copied());
+                compare_item(None, new.first().copied());
                 child.removed.contains_self = true;
             }
             (_, _) => {
-                one(old.first().copied(), None);
+                compare_item(old.first().copied(), None);
                 child.added.contains_self = true;
             }
         }

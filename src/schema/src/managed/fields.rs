@@ -10,8 +10,8 @@ use crate::cursor::SchemaCursor;
 
 /// A set of paths into an object, as a tree.
 ///
-/// The path elements have the form of `fieldsV1`: `f:name` for a field, `k:{…}` for the list item with these keys,
-/// `v:…` for a value of a set, `i:…` for an index.
+/// The path elements (*steps*) have the form of `fieldsV1`: `f:name` for a field, `k:{…}` for the list item with these keys, `v:…` for a
+/// value of a set, `i:…` for an index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSet {
     /// Whether the path that ends here is in the set.
@@ -36,10 +36,10 @@ impl FieldSet {
     pub fn from_paths(paths: &[&[&str]]) -> Self {
         let mut set = Self::default();
         for path in paths {
-            let at = path.iter().fold(&mut set, |at, name| {
-                at.children.entry(field_element(name)).or_default()
+            let node = path.iter().fold(&mut set, |node, name| {
+                node.children.entry(field_element(name)).or_default()
             });
-            at.contains_self = true;
+            node.contains_self = true;
         }
         set
     }
@@ -182,15 +182,15 @@ impl FieldSet {
     }
 
     fn collect_paths(&self, prefix: &str, paths: &mut Vec<String>) {
-        let at = |step: &str| format!("{prefix}{}", printed(step));
+        let path_to = |step: &str| format!("{prefix}{}", printed(step));
         paths.extend(
             self.children
                 .iter()
                 .filter(|(_, c)| c.contains_self)
-                .map(|(step, _)| at(step)),
+                .map(|(step, _)| path_to(step)),
         );
         for (step, child) in self.children.iter().filter(|(_, c)| !c.children.is_empty()) {
-            child.collect_paths(&at(step), paths);
+            child.collect_paths(&path_to(step), paths);
         }
     }
 }

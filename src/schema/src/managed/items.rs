@@ -15,7 +15,7 @@ pub(super) fn is_atomic_map(cursor: Option<SchemaCursor<'_>>) -> bool {
     cursor.is_some_and(SchemaCursor::is_atomic_map)
 }
 
-/// The path element of this item in a list of type set or map.
+/// The path element (called a *step* in this module) of this item in a list of type set or map.
 pub(super) fn step(list: SchemaCursor<'_>, item: &Value) -> Result<String, String> {
     if list.list_type() == ListType::Set {
         return match item {

@@ -72,61 +72,61 @@ fn merge_items(cursor: Option<SchemaCursor<'_>>, live: &[Value], config: &[Value
             .filter_map(|(i, item)| Some((step(list, item).ok()?, i)));
         steps.collect()
     };
-    let (left, right) = (keyed(live), keyed(config));
-    let in_right: BTreeMap<&str, usize> = right.iter().map(|(s, i)| (s.as_str(), *i)).collect();
+    let (live_steps, config_steps) = (keyed(live), keyed(config));
+    let in_config: BTreeMap<&str, usize> = config_steps.iter().map(|(s, i)| (s.as_str(), *i)).collect();
     // Live items with duplicate keys are ambiguous, and replaced.
-    let mut in_left: BTreeMap<&str, Option<usize>> = BTreeMap::new();
-    for (step, i) in &left {
-        in_left
+    let mut in_live: BTreeMap<&str, Option<usize>> = BTreeMap::new();
+    for (step, i) in &live_steps {
+        in_live
             .entry(step)
             .and_modify(|at| *at = None)
             .or_insert(Some(*i));
     }
-    let mut shared = right
+    let mut shared = config_steps
         .iter()
         .map(|(s, _)| s.as_str())
-        .filter(|s| in_left.contains_key(s));
+        .filter(|s| in_live.contains_key(s));
     let mut next_shared = shared.next();
     let mut done: BTreeSet<&str> = BTreeSet::new();
-    let mut merged = Vec::with_capacity(left.len().max(right.len()));
-    let both = |step: &str, i: usize| {
-        let live = in_left.get(step).copied().flatten().map(|l| &live[l]);
+    let mut merged = Vec::with_capacity(live_steps.len().max(config_steps.len()));
+    let merge_item = |step: &str, i: usize| {
+        let live = in_live.get(step).copied().flatten().map(|live_at| &live[live_at]);
         merge(list.items(), live, &config[i])
     };
 
-    let (mut l, mut r) = (0, 0);
-    while l < left.len() || r < right.len() {
-        if let (Some((left_step, _)), Some((right_step, i))) = (left.get(l), right.get(r)) {
-            if left_step == right_step {
-                merged.push(both(right_step, *i));
-                done.insert(right_step);
+    let (mut live_at, mut config_at) = (0, 0);
+    while live_at < live_steps.len() || config_at < config_steps.len() {
+        if let (Some((live_step, _)), Some((config_step, i))) = (live_steps.get(live_at), config_steps.get(config_at)) {
+            if live_step == config_step {
+                merged.push(merge_item(config_step, *i));
+                done.insert(config_step);
                 next_shared = shared.next();
-                (l, r) = (l + 1, r + 1);
+                (live_at, config_at) = (live_at + 1, config_at + 1);
                 continue;
             }
-            if in_right.contains_key(left_step.as_str())
-                && next_shared.is_some_and(|n| n != left_step)
+            if in_config.contains_key(live_step.as_str())
+                && next_shared.is_some_and(|n| n != live_step)
             {
                 // The item is in both lists, but another item comes first.
-                l += 1;
+                live_at += 1;
                 continue;
             }
         }
-        if let Some((left_step, i)) = left.get(l) {
-            if !in_right.contains_key(left_step.as_str()) {
+        if let Some((live_step, i)) = live_steps.get(live_at) {
+            if !in_config.contains_key(live_step.as_str()) {
                 merged.push(live[*i].clone());
-                l += 1;
+                live_at += 1;
                 continue;
             }
-            if done.contains(left_step.as_str()) {
-                l += 1;
+            if done.contains(live_step.as_str()) {
+                live_at += 1;
             }
         }
-        if let Some((right_step, i)) = right.get(r) {
-            merged.push(both(right_step, *i));
-            done.insert(right_step);
-            r += 1;
-            if next_shared == Some(right_step) {
+        if let Some((config_step, i)) = config_steps.get(config_at) {
+            merged.push(merge_item(config_step, *i));
+            done.insert(config_step);
+            config_at += 1;
+            if next_shared == Some(config_step) {
                 next_shared = shared.next();
             }
         }

@@ -196,8 +196,8 @@ fn parameters_item(value: &Value) -> Message {
 fn parameter(value: &Value) -> Message {
     let mut m = Message::default();
     let mut inner = Message::default();
-    let place = value["in"].as_str().unwrap_or_default();
-    if place == "body" {
+    let location = value["in"].as_str().unwrap_or_default();
+    if location == "body" {
         inner.text(1, &value["description"]);
         inner.text(2, &value["name"]);
         inner.text(3, &value["in"]);
@@ -211,7 +211,7 @@ fn parameter(value: &Value) -> Message {
     inner.text(3, &value["description"]);
     inner.text(4, &value["name"]);
     // Query parameters have `allow_empty_value` as field 5, which shifts the following numbers.
-    let (field, ty, unique) = if place == "path" {
+    let (field, ty, unique) = if location == "path" {
         (4, 5, 19)
     } else {
         (3, 6, 20)
@@ -252,11 +252,11 @@ fn schema(json: &Value) -> Message {
         m.message(23, &item);
     }
     if let Some(properties) = json["properties"].as_object() {
-        let mut all = Message::default();
+        let mut named_schemas = Message::default();
         for (name, p) in properties {
-            all.named(1, name, &schema(p));
+            named_schemas.named(1, name, &schema(p));
         }
-        m.message(25, &all);
+        m.message(25, &named_schemas);
     }
     m.extensions(31, json);
     m

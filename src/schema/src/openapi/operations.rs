@@ -129,20 +129,20 @@ pub(super) fn group_version_paths(api: &ServedApi<'_>, group: &str, version: &st
 
 /// The operations in the named document that do not belong to a resource, such as discovery.
 pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
-    let one = |id: &str, tag: &str, description: &str, answer| {
+    let single_path = |id: &str, tag: &str, description: &str, answer| {
         Paths::from([(
             format!("/{name}/"),
             discovery(id.into(), tag.into(), description, answer),
         )])
     };
     match name {
-        "api" => one(
+        "api" => single_path(
             "getCoreAPIVersions",
             "core",
             "get available API versions",
             object("APIVersions"),
         ),
-        "apis" => one(
+        "apis" => single_path(
             "getAPIVersions",
             "apis",
             "get available API versions",
@@ -150,20 +150,20 @@ pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
         ),
         "version" => {
             let info = Response::Object("io.k8s.apimachinery.pkg.version.Info".into());
-            one(
+            single_path(
                 "getCodeVersion",
                 "version",
                 "get the version information for this server",
                 info,
             )
         }
-        ".well-known/openid-configuration" => one(
+        ".well-known/openid-configuration" => single_path(
             "getServiceAccountIssuerOpenIDConfiguration",
             "WellKnown",
             "get service account issuer OpenID configuration, also known as the 'OIDC discovery doc'",
             Response::Plain,
         ),
-        "openid/v1/jwks" => one(
+        "openid/v1/jwks" => single_path(
             "getServiceAccountIssuerOpenIDKeyset",
             "openid",
             "get service account issuer OpenID JSON Web Key Set (contains public token verification keys)",
@@ -174,7 +174,7 @@ pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
                 let id = format!("get{}APIGroup", camel_case(group, ""));
                 let tag = tag(group, "");
                 let tag = tag.trim_end_matches('_');
-                one(&id, tag, "get information of a group", object("APIGroup"))
+                single_path(&id, tag, "get information of a group", object("APIGroup"))
             }
             _ => Paths::new(),
         },

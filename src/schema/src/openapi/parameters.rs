@@ -231,7 +231,7 @@ const STREAMS: [Parameter; 4] = [
 pub(super) fn connect(kind: &str) -> Vec<Parameter> {
     match kind {
         "PodExecOptions" => {
-            let mut all = vec![
+            let mut parameters = vec![
                 query(
                     "command",
                     "string",
@@ -239,13 +239,13 @@ pub(super) fn connect(kind: &str) -> Vec<Parameter> {
                 ),
                 CONTAINER,
             ];
-            all.extend(STREAMS);
-            all
+            parameters.extend(STREAMS);
+            parameters
         }
         "PodAttachOptions" => {
-            let mut all = vec![CONTAINER];
-            all.extend(STREAMS);
-            all
+            let mut parameters = vec![CONTAINER];
+            parameters.extend(STREAMS);
+            parameters
         }
         "PodPortForwardOptions" => vec![query("ports", "integer", "The ports to forward.")],
         _ => vec![query(

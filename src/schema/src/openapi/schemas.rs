@@ -20,11 +20,11 @@ pub(super) enum Version {
 impl Version {
     /// A reference to a definition.
     pub(super) fn reference(self, name: &str) -> Value {
-        let at = match self {
+        let prefix = match self {
             Version::V2 => "#/definitions/",
             Version::V3 => "#/components/schemas/",
         };
-        json!({"$ref": format!("{at}{name}")})
+        json!({"$ref": format!("{prefix}{name}")})
     }
 }
 
@@ -80,26 +80,26 @@ fn to_version_2(schema: &Value) -> Value {
             }
             let reference = entries.get("allOf").and_then(|all| all.get(0)?.get("$ref"));
             let mut out = Map::new();
-            if let Some(Value::String(at)) = reference.or(entries.get("$ref")) {
-                let at = at.replace("#/components/schemas/", "#/definitions/");
-                out.insert("$ref".into(), at.into());
+            if let Some(Value::String(target)) = reference.or(entries.get("$ref")) {
+                let target = target.replace("#/components/schemas/", "#/definitions/");
+                out.insert("$ref".into(), target.into());
             }
-            let mut unknown = vec![
+            let mut dropped = vec![
                 "allOf", "anyOf", "oneOf", "not", "nullable", "default", "$ref",
             ];
             let preserves = is_true(schema, PRESERVES);
             if preserves {
-                unknown.extend(["properties", "items"]);
+                dropped.extend(["properties", "items"]);
             }
             if match entries.get("type").and_then(Value::as_str) {
                 Some("object") => preserves,
                 Some("array") => preserves || !entries.contains_key("items"),
                 _ => false,
             } {
-                unknown.push("type");
+                dropped.push("type");
             }
             for (name, value) in entries {
-                if unknown.contains(&name.as_str()) {
+                if dropped.contains(&name.as_str()) {
                     continue;
                 }
                 if name == "properties" {
@@ -127,20 +127,20 @@ fn to_version_2(schema: &Value) -> Value {
 
 /// The given definitions and all definitions that they refer to, by name.
 pub(super) fn closure(roots: BTreeSet<String>) -> BTreeMap<&'static str, &'static Definition> {
-    let mut all = BTreeMap::new();
+    let mut definitions = BTreeMap::new();
     for name in roots {
         let definition = Schemas::builtin().definition(&name);
         visit(
             definition
                 .unwrap_or_else(|| panic!("an operation refers to {name}, which is no definition")),
-            &mut all,
+            &mut definitions,
         );
     }
-    all
+    definitions
 }
 
-fn visit(definition: &'static Definition, all: &mut BTreeMap<&'static str, &'static Definition>) {
-    if all.insert(definition.name, definition).is_some() {
+fn visit(definition: &'static Definition, visited: &mut BTreeMap<&'static str, &'static Definition>) {
+    if visited.insert(definition.name, definition).is_some() {
         return;
     }
     let schema = definition.schema();
@@ -149,13 +149,13 @@ fn visit(definition: &'static Definition, all: &mut BTreeMap<&'static str, &'sta
         return;
     }
     for property in &schema.properties {
-        follow(&property.schema, all);
+        follow(&property.schema, visited);
     }
 }
 
-fn follow(schema: &SchemaRef, all: &mut BTreeMap<&'static str, &'static Definition>) {
+fn follow(schema: &SchemaRef, visited: &mut BTreeMap<&'static str, &'static Definition>) {
     match schema {
-        SchemaRef::Named(d) => visit(d, all),
+        SchemaRef::Named(d) => visit(d, visited),
         SchemaRef::Inline(s) => {
             for inner in s
                 .items
@@ -163,7 +163,7 @@ fn follow(schema: &SchemaRef, all: &mut BTreeMap<&'static str, &'static Definiti
                 .chain(&s.additional)
                 .chain(s.properties.iter().map(|p| &p.schema))
             {
-                follow(inner, all);
+                follow(inner, visited);
             }
         }
     }
@@ -171,9 +171,9 @@ fn follow(schema: &SchemaRef, all: &mut BTreeMap<&'static str, &'static Definiti
 
 /// The groups, versions and kinds of each definition that is a kind, by the name of the definition.
 pub(super) fn kinds(api: &ServedApi<'_>) -> BTreeMap<String, Vec<GroupVersionKind>> {
-    let mut all: BTreeMap<String, Vec<GroupVersionKind>> = BTreeMap::new();
+    let mut by_definition: BTreeMap<String, Vec<GroupVersionKind>> = BTreeMap::new();
     let mut add = |group: &str, version: &str, kind: &str| {
-        let entry = all
+        let entry = by_definition
             .entry(definition_name(group, version, kind))
             .or_default();
         let gvk = GroupVersionKind::new(group, version, kind);
@@ -202,19 +202,19 @@ pub(super) fn kinds(api: &ServedApi<'_>) -> BTreeMap<String, Vec<GroupVersionKin
         "APIGroupList",
         "APIResourceList",
     ] {
-        all.insert(meta(kind), vec![GroupVersionKind::new("", "v1", kind)]);
+        by_definition.insert(meta(kind), vec![GroupVersionKind::new("", "v1", kind)]);
     }
     // Every group and version has these two kinds.
     for kind in ["DeleteOptions", "WatchEvent"] {
         let gvs = api.group_versions();
-        all.insert(
+        by_definition.insert(
             meta(kind),
             gvs.iter()
                 .map(|(g, v)| GroupVersionKind::new(g, v, kind))
                 .collect(),
         );
     }
-    all
+    by_definition
 }
 
 /// The schema of a definition.

@@ -14,14 +14,14 @@ use super::{AggregatedApiDocument, JsonObjectWriter, ServedApi, bearer_token, gn
 const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
 fn paths(api: &ServedApi<'_>) -> Paths {
-    let mut all = Paths::new();
+    let mut merged = Paths::new();
     for name in api.v3_names() {
-        all.extend(operations::non_resource_paths(api, &name));
+        merged.extend(operations::non_resource_paths(api, &name));
     }
     for (group, version) in api.group_versions() {
-        all.extend(operations::group_version_paths(api, group, version));
+        merged.extend(operations::group_version_paths(api, group, version));
     }
-    all
+    merged
 }
 
 /// The shared parameters of operations, by the name of their definition.
@@ -159,8 +159,8 @@ fn definitions(api: &ServedApi<'_>, paths: &Paths, mut add: impl FnMut(&str, Val
 }
 
 fn parameter(param: &Parameter) -> Value {
-    let place = if param.in_path { "path" } else { "query" };
-    let mut v = json!({"name": param.name, "in": place, "description": param.description, "type": param.ty, "uniqueItems": true});
+    let location = if param.in_path { "path" } else { "query" };
+    let mut v = json!({"name": param.name, "in": location, "description": param.description, "type": param.ty, "uniqueItems": true});
     if param.in_path {
         v["required"] = true.into();
     }
@@ -209,11 +209,11 @@ fn operation(op: &Operation) -> Value {
         json!({"description": status_description(401)}),
     );
     let body = |name: &str, required: bool| {
-        let mut v = json!({"in": "body", "name": "body", "schema": Version::V2.reference(name)});
+        let mut json_value = json!({"in": "body", "name": "body", "schema": Version::V2.reference(name)});
         if required {
-            v["required"] = true.into();
+            json_value["required"] = true.into();
         }
-        v
+        json_value
     };
     let mut parameters = Vec::new();
     let mut consumes = vec!["*/*"];
@@ -227,13 +227,13 @@ fn operation(op: &Operation) -> Value {
         None => {}
     }
     parameters.extend(op.parameters.iter().map(reference));
-    let mut v = json!({
+    let mut json_value = json!({
         "operationId": op.id, "tags": [op.tag], "description": op.description, "responses": responses,
         "schemes": ["https"], "consumes": consumes, "produces": produces,
     });
     if !parameters.is_empty() {
-        v["parameters"] = parameters.into();
+        json_value["parameters"] = parameters.into();
     }
-    extensions(op, &mut v);
-    v
+    extensions(op, &mut json_value);
+    json_value
 }

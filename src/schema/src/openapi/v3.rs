@@ -43,19 +43,19 @@ pub(super) fn document(api: &ServedApi<'_>, paths: &Paths) -> Vec<u8> {
 
 /// The definitions that operations refer to.
 pub(super) fn roots(paths: &Paths) -> BTreeSet<String> {
-    let mut all = BTreeSet::new();
+    let mut names = BTreeSet::new();
     for o in paths.values().flat_map(|i| &i.operations) {
         match &o.answer {
-            Response::Object(name) | Response::List(name) => all.insert(name.clone()),
+            Response::Object(name) | Response::List(name) => names.insert(name.clone()),
             Response::Text | Response::Stream | Response::Plain => false,
         };
         match &o.body {
-            Some(Body::Required(name) | Body::Optional(name)) => all.insert(name.clone()),
-            Some(Body::Patch) => all.insert(PATCH.to_owned()),
+            Some(Body::Required(name) | Body::Optional(name)) => names.insert(name.clone()),
+            Some(Body::Patch) => names.insert(PATCH.to_owned()),
             None => false,
         };
     }
-    all
+    names
 }
 
 fn path_item(item: &PathItem) -> Value {
@@ -73,9 +73,9 @@ fn path_item(item: &PathItem) -> Value {
 }
 
 fn parameter(param: &Parameter) -> Value {
-    let place = if param.in_path { "path" } else { "query" };
+    let location = if param.in_path { "path" } else { "query" };
     let mut v = json!({
-        "name": param.name, "in": place, "description": param.description, "schema": {"type": param.ty, "uniqueItems": true},
+        "name": param.name, "in": location, "description": param.description, "schema": {"type": param.ty, "uniqueItems": true},
     });
     if param.in_path {
         v["required"] = true.into();
@@ -113,28 +113,28 @@ fn operation(op: &Operation) -> Value {
         "401".into(),
         json!({"description": status_description(401)}),
     );
-    let mut v = json!({
+    let mut json_value = json!({
         "operationId": op.id, "tags": [op.tag], "description": op.description, "responses": responses,
     });
     if !op.parameters.is_empty() {
-        v["parameters"] = op.parameters.iter().map(parameter).collect();
+        json_value["parameters"] = op.parameters.iter().map(parameter).collect();
     }
     match &op.body {
         Some(Body::Required(name)) => {
             let content = content(&["*/*"], &Version::V3.reference(name));
-            v["requestBody"] = json!({"required": true, "content": content});
+            json_value["requestBody"] = json!({"required": true, "content": content});
         }
         Some(Body::Optional(name)) => {
-            v["requestBody"] = json!({"content": content(&["*/*"], &Version::V3.reference(name))});
+            json_value["requestBody"] = json!({"content": content(&["*/*"], &Version::V3.reference(name))});
         }
         Some(Body::Patch) => {
             let content = content(&op.patch_types(), &Version::V3.reference(PATCH));
-            v["requestBody"] = json!({"required": true, "content": content});
+            json_value["requestBody"] = json!({"required": true, "content": content});
         }
         None => {}
     }
-    extensions(op, &mut v);
-    v
+    extensions(op, &mut json_value);
+    json_value
 }
 
 /// The extensions of an operation, the same in both versions.

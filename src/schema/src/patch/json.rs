@@ -194,17 +194,17 @@ fn parent<'a>(
 ) -> Result<(&'a mut Value, String), PatchError> {
     let mut steps = steps(path).ok_or_else(|| missing(operation, path))?;
     let last = steps.pop().unwrap_or_default();
-    let mut at = document;
+    let mut container = document;
     for step in &steps {
-        at = match at {
+        container = match container {
             Value::Object(map) => map.get_mut(step),
             Value::Array(items) => index(step, items.len(), 0).and_then(|i| items.get_mut(i)),
             _ => None,
         }
         .ok_or_else(|| missing(operation, path))?;
     }
-    match at {
-        Value::Object(_) | Value::Array(_) => Ok((at, last)),
+    match container {
+        Value::Object(_) | Value::Array(_) => Ok((container, last)),
         _ => Err(missing(operation, path)),
     }
 }

@@ -217,8 +217,8 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), PatchErr
     let retained: BTreeSet<&str> = retained.iter().filter_map(Value::as_str).collect();
     let is_retained = |key: &str| retained.contains(key);
     for (key, value) in patch.iter() {
-        let about_a_list = key.starts_with(DELETE_FROM_LIST) || key.starts_with(SET_ORDER);
-        if !value.is_null() && !about_a_list && !is_retained(key) {
+        let is_list_directive = key.starts_with(DELETE_FROM_LIST) || key.starts_with(SET_ORDER);
+        if !value.is_null() && !is_list_directive && !is_retained(key) {
             return Err(bad());
         }
     }

@@ -29,8 +29,8 @@ pub(super) fn message(
             budget.object()?;
         }
         match (field.cardinality, field.kind) {
-            (Cardinality::Inline, Kind::Message(place)) => {
-                self::message(at(place), raw.bytes()?, fields, budget)?;
+            (Cardinality::Inline, Kind::Message(index)) => {
+                self::message(at(index), raw.bytes()?, fields, budget)?;
             }
             (Cardinality::List, Kind::Int) => {
                 let list = list_at(fields, field.name);
@@ -56,8 +56,8 @@ pub(super) fn message(
             }
             _ => {
                 // The wire format allows a message in several parts, which are merged.
-                let before = fields.remove(field.name);
-                let value = single_value(field, raw, before, budget)?;
+                let earlier_part = fields.remove(field.name);
+                let value = single_value(field, raw, earlier_part, budget)?;
                 if !value.is_null() {
                     fields.insert(field.name.to_owned(), value);
                 }
@@ -120,7 +120,7 @@ fn entry(
 fn single_value(
     field: &Field,
     raw: wire::Field<'_>,
-    before: Option<Value>,
+    earlier_part: Option<Value>,
     budget: &mut Budget,
 ) -> Result<Value, ProtobufError> {
     Ok(match field.kind {
@@ -138,6 +138,7 @@ fn single_value(
             }
         }
         Kind::Time | Kind::MicroTime => time(field.kind, raw)?,
+        // Field 1 is the type (0 for an integer), 2 the integer, 3 the string.
         Kind::IntOrString => match last(raw, 1)?.map_or(Ok(0), wire::Field::int)? {
             0 => last(raw, 2)?.map_or(Ok(0), wire::Field::int)?.into(),
             _ => last(raw, 3)?
@@ -166,13 +167,13 @@ fn single_value(
             None => Value::Array(strings(raw, 2, budget)?),
         },
         Kind::Strings => Value::Array(strings(raw, 1, budget)?),
-        Kind::Message(place) => {
-            let mut fields = match before {
+        Kind::Message(index) => {
+            let mut fields = match earlier_part {
                 Some(Value::Object(fields)) => fields,
                 _ => Map::new(),
             };
             within(field.name, budget, |budget| {
-                message(at(place), raw.bytes()?, &mut fields, budget)
+                message(at(index), raw.bytes()?, &mut fields, budget)
             })?;
             Value::Object(fields)
         }

@@ -86,8 +86,8 @@ pub(super) fn message(name: &str) -> Option<&'static Message> {
 }
 
 /// The message with this index.
-pub(super) fn at(place: usize) -> &'static Message {
-    &MESSAGES[place]
+pub(super) fn at(index: usize) -> &'static Message {
+    &MESSAGES[index]
 }
 
 /// The message of a JSON schema, for the types `JSONSchemaPropsOr…`.
@@ -99,28 +99,28 @@ pub(super) fn schema_props() -> &'static Message {
 /// Finds the fields that are always encoded. Fields of inline messages are described by the surrounding definition.
 fn mark_encoded_when_empty(messages: &mut [Message]) {
     let mut described: HashMap<usize, &'static Definition> = HashMap::new();
-    for (place, message) in messages.iter().enumerate() {
+    for (index, message) in messages.iter().enumerate() {
         described.extend(
             Schemas::builtin()
                 .definition(message.name)
-                .map(|d| (place, d)),
+                .map(|d| (index, d)),
         );
     }
-    for (place, message) in messages.iter().enumerate() {
+    for (index, message) in messages.iter().enumerate() {
         let inline = message
             .fields
             .iter()
             .filter(|f| f.cardinality == Cardinality::Inline);
         for field in inline {
             if let (Kind::Message(inner), Some(outer)) =
-                (field.kind, described.get(&place).copied())
+                (field.kind, described.get(&index).copied())
             {
                 described.entry(inner).or_insert(outer);
             }
         }
     }
-    for (place, message) in messages.iter_mut().enumerate() {
-        let schema = described.get(&place).map(|d| d.schema());
+    for (index, message) in messages.iter_mut().enumerate() {
+        let schema = described.get(&index).map(|d| d.schema());
         for field in message
             .fields
             .iter_mut()
@@ -193,7 +193,7 @@ fn field(text: &'static str) -> Field {
         ("B", _) => Kind::PropsOrBool,
         ("S", _) => Kind::PropsOrStrings,
         ("E", _) => Kind::Strings,
-        ("M", place) => Kind::Message(integer(place) as usize),
+        ("M", index) => Kind::Message(integer(index) as usize),
         (other, _) => unreachable!("the build script writes no type {other}"),
     };
     Field {

@@ -22,9 +22,9 @@ pub(super) fn message(
     }
     for field in &message.fields {
         if field.cardinality == Cardinality::Inline {
-            if let Kind::Message(place) = field.kind {
+            if let Kind::Message(index) = field.kind {
                 let mut inner = Vec::new();
-                self::message(at(place), fields, &mut inner, depth + 1)?;
+                self::message(at(index), fields, &mut inner, depth + 1)?;
                 put_bytes(out, field.number, &inner);
             }
             continue;
@@ -163,6 +163,7 @@ pub(super) fn single_value(
             };
             put_int(&mut inner, 2, nanos);
         }
+        // Field 1 is the type (0 for an integer), 2 the integer, 3 the string.
         Kind::IntOrString => match value {
             Value::String(s) => {
                 put_int(&mut inner, 1, 1);
@@ -205,7 +206,7 @@ pub(super) fn single_value(
                 .ok_or_else(|| wrong_type(field, "a list"))?,
             &mut inner,
         )?,
-        Kind::Message(place) => {
+        Kind::Message(index) => {
             let none = Map::new();
             let fields = if value.is_null() {
                 Some(&none)
@@ -213,7 +214,7 @@ pub(super) fn single_value(
                 value.as_object()
             };
             message(
-                at(place),
+                at(index),
                 fields.ok_or_else(|| wrong_type(field, "an object"))?,
                 &mut inner,
                 depth + 1,
@@ -260,6 +261,6 @@ fn strings(
 
 /// An integer, also if it is written with a zero fraction.
 fn integer(value: &Value) -> Option<i64> {
-    let whole = |f: f64| (f.fract() == 0.0 && f.abs() < 9e15).then_some(f as i64);
-    value.as_i64().or_else(|| value.as_f64().and_then(whole))
+    let as_integer = |f: f64| (f.fract() == 0.0 && f.abs() < 9e15).then_some(f as i64);
+    value.as_i64().or_else(|| value.as_f64().and_then(as_integer))
 }

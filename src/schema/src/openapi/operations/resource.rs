@@ -62,15 +62,16 @@ impl OperationBuilder<'_> {
         }
     }
 
-    fn path_parameters(&self, named: bool) -> Vec<Parameter> {
-        let mut all = Vec::new();
-        if named {
-            all.push(p::NAME);
+    /// The parameters in a path. `has_name` is true for the path of one object, and false for that of the collection.
+    fn path_parameters(&self, has_name: bool) -> Vec<Parameter> {
+        let mut parameters = Vec::new();
+        if has_name {
+            parameters.push(p::NAME);
         }
         if self.resource.namespaced {
-            all.push(p::NAMESPACE);
+            parameters.push(p::NAMESPACE);
         }
-        all
+        parameters
     }
 
     #[allow(
@@ -132,13 +133,13 @@ impl OperationBuilder<'_> {
             ));
             if resource.namespaced {
                 let id = format!("list{camel_case}{kind}ForAllNamespaces");
-                let all = self.operation("get", id, "list", description, p::LIST, None, list(), OK);
+                let list_all = self.operation("get", id, "list", description, p::LIST, None, list(), OK);
                 let path = format!("{}/{}", self.base(), resource.plural);
                 paths.insert(
                     path,
                     PathItem {
                         parameters: Vec::new(),
-                        operations: vec![all],
+                        operations: vec![list_all],
                     },
                 );
             }
@@ -184,22 +185,23 @@ impl OperationBuilder<'_> {
         )
     }
 
-    /// The operations on one object, or on a subresource with this `definition`.
+    /// The operations on one object, or on a subresource with this `definition`. For a subresource, `suffix` ends the operation ids
+    /// (`Status`), and `part_of` goes into the descriptions (`status of `).
     fn object_operations(
         &self,
         verbs: &[&str],
         suffix: &str,
-        of: &str,
+        part_of: &str,
         definition: &str,
     ) -> Vec<Operation> {
         let (camel_case, scope, kind) = (&self.camel_case, self.scope(), self.resource.kind);
         let answer = || Response::Object(definition.to_owned());
-        let mut all = Vec::new();
+        let mut operations = Vec::new();
         for verb in verbs {
             let id = |word: &str| format!("{word}{camel_case}{scope}{kind}{suffix}");
-            all.push(match *verb {
+            operations.push(match *verb {
                 "get" => {
-                    let description = format!("read {of}the specified {kind}");
+                    let description = format!("read {part_of}the specified {kind}");
                     self.operation(
                         "get",
                         id("read"),
@@ -212,7 +214,7 @@ impl OperationBuilder<'_> {
                     )
                 }
                 "update" => {
-                    let description = format!("replace {of}the specified {kind}");
+                    let description = format!("replace {part_of}the specified {kind}");
                     let body = Some(Body::Required(definition.to_owned()));
                     self.operation(
                         "put",
@@ -226,7 +228,7 @@ impl OperationBuilder<'_> {
                     )
                 }
                 "patch" => {
-                    let description = format!("partially update {of}the specified {kind}");
+                    let description = format!("partially update {part_of}the specified {kind}");
                     let body = Some(Body::Patch);
                     self.operation(
                         "patch",
@@ -260,13 +262,13 @@ impl OperationBuilder<'_> {
                 }
                 "create" => self.created(
                     id("create"),
-                    format!("create {of}{} {kind}", article(kind)),
+                    format!("create {part_of}{} {kind}", article(kind)),
                     definition.into(),
                 ),
                 _ => continue,
             });
         }
-        all
+        operations
     }
 
     fn single_object(&self, paths: &mut Paths) {
@@ -297,9 +299,9 @@ impl OperationBuilder<'_> {
         }
         let (camel_case, scope, kind) = (&self.camel_case, self.scope(), self.resource.kind);
         let event = || Response::List(format!("{META}.WatchEvent"));
-        let watch = |id: String, action, what: &str| {
+        let watch = |id: String, action, subject: &str| {
             let description = format!(
-                "watch {what}. deprecated: use the 'watch' parameter with a list operation instead"
+                "watch {subject}. deprecated: use the 'watch' parameter with a list operation instead"
             );
             self.operation("get", id, action, description, p::LIST, None, event(), OK)
         };
@@ -310,14 +312,14 @@ impl OperationBuilder<'_> {
         };
         let list = format!("individual changes to a list of {kind}");
         let id = format!("watch{camel_case}{scope}{kind}");
-        let one = watch(
+        let watch_object = watch(
             id.clone(),
             "watch",
             &format!("changes to an object of kind {kind}"),
         );
         paths.insert(
             format!("{collection}/{{name}}"),
-            item(self.path_parameters(true), one),
+            item(self.path_parameters(true), watch_object),
         );
         paths.insert(
             collection,
@@ -327,14 +329,14 @@ impl OperationBuilder<'_> {
             ),
         );
         if self.resource.namespaced {
-            let all = watch(
+            let watch_all = watch(
                 format!("watch{camel_case}{kind}ListForAllNamespaces"),
                 "watchlist",
                 &list,
             );
             paths.insert(
                 format!("{}/watch/{}", self.base(), self.resource.plural),
-                item(Vec::new(), all),
+                item(Vec::new(), watch_all),
             );
         }
     }
@@ -394,7 +396,7 @@ impl OperationBuilder<'_> {
         paths.insert(path, item);
     }
 
-    fn connects(&self, subresource: &Subresource, with: &str) -> Vec<Operation> {
+    fn connects(&self, subresource: &Subresource, id_suffix: &str) -> Vec<Operation> {
         let methods: &[&'static str] = match subresource.name {
             "proxy" => &["delete", "get", "head", "options", "patch", "post", "put"],
             _ => &["get", "post"],
@@ -402,7 +404,7 @@ impl OperationBuilder<'_> {
         let make = |method: &&'static str| {
             let verb = title(method);
             let id = format!(
-                "connect{}{verb}{}{}{}{with}",
+                "connect{}{verb}{}{}{}{id_suffix}",
                 self.camel_case,
                 self.scope(),
                 self.resource.kind,

@@ -11,14 +11,14 @@ use super::{
 use crate::cursor::SchemaCursor;
 use crate::patch::{PatchError, go_value};
 
-/// Merges or replaces a list according to its patch strategy; with `deletes`, the patch lists scalars to delete.
+/// Merges or replaces a list according to its patch strategy; with `is_deletion`, the patch lists scalars to delete.
 pub(super) fn merge(
     cursor: Option<SchemaCursor<'_>>,
     original: Vec<Value>,
     patch: Vec<Value>,
-    deletes: bool,
+    is_deletion: bool,
 ) -> Result<Vec<Value>, PatchError> {
-    if deletes {
+    if is_deletion {
         let deleted: HashSet<String> = patch.iter().map(Value::to_string).collect();
         let kept = original.into_iter();
         return Ok(kept.filter(|v| !deleted.contains(&v.to_string())).collect());
