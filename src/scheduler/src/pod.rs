@@ -269,15 +269,15 @@ impl RawStatus {
 
 fn requests(
     containers: &[RawContainer],
-    (status, statuses): (&RawStatus, &[RawContainerStatus]),
+    (status, reported): (&RawStatus, &[RawContainerStatus]),
     read: impl Fn(&ResourceList) -> Resources,
 ) -> Vec<ContainerRequest> {
     containers
         .iter()
         .map(|c| {
             let requested_list = &c.resources.requests;
-            let statuses = statuses.iter().find(|h| h.name == c.name);
-            let requests = statuses.map_or_else(
+            let reported = reported.iter().find(|h| h.name == c.name);
+            let requests = reported.map_or_else(
                 || read(requested_list),
                 |h| {
                     read(&status.effective(
@@ -343,11 +343,11 @@ fn request(
 
 impl From<RawPod> for Pod {
     fn from(raw: RawPod) -> Pod {
-        let (mut metadata, raw_spec) = (raw.metadata, raw.spec);
+        let (mut metadata, s) = (raw.metadata, raw.spec);
         // Annotations and finalizers are not needed, and annotations can be large.
         metadata.annotations.clear();
         metadata.finalizers.clear();
-        let scored = request(&raw_spec, &raw.status, |list| {
+        let scored = request(&s, &raw.status, |list| {
             let mut r = Resources::read(list);
             r.milli_cpu = if list.contains_key("cpu") {
                 r.milli_cpu
@@ -362,15 +362,15 @@ impl From<RawPod> for Pod {
             r
         })
         .capped();
-        let or_default = |raw: &str, fallback: &str| {
-            if raw.is_empty() {
+        let or_default = |text: &str, fallback: &str| {
+            if text.is_empty() {
                 fallback.to_owned()
             } else {
-                raw.to_owned()
+                text.to_owned()
             }
         };
-        let ports = raw_spec.containers.iter().chain(
-            raw_spec.init_containers
+        let ports = s.containers.iter().chain(
+            s.init_containers
                 .iter()
                 .filter(|c| c.restart_policy.as_deref() == Some("Always")),
         );
@@ -383,40 +383,40 @@ impl From<RawPod> for Pod {
                 port: p.host_port,
             })
             .collect();
-        let volumes = raw_spec.volumes.iter();
-        let containers = raw_spec.init_containers.iter().chain(&raw_spec.containers);
+        let volumes = s.volumes.iter();
+        let containers = s.init_containers.iter().chain(&s.containers);
         let images = containers.map(|c| c.image.as_str());
         let spec = PodSpec {
-            priority: raw_spec.priority.unwrap_or(0),
-            can_preempt: raw_spec.preemption_policy.as_deref() != Some("Never"),
-            scheduling_gates: raw_spec.scheduling_gates.iter().map(|g| g.name.clone()).collect(),
-            request: request(&raw_spec, &raw.status, Resources::read).capped(),
+            priority: s.priority.unwrap_or(0),
+            can_preempt: s.preemption_policy.as_deref() != Some("Never"),
+            scheduling_gates: s.scheduling_gates.iter().map(|g| g.name.clone()).collect(),
+            request: request(&s, &raw.status, Resources::read).capped(),
             non_zero_milli_cpu: scored.milli_cpu,
             non_zero_memory_bytes: scored.memory_bytes,
             host_ports,
-            scheduler_name: raw_spec.scheduler_name,
-            node_selector: raw_spec.node_selector,
-            affinity: raw_spec.affinity,
-            tolerations: raw_spec.tolerations,
-            topology_spread_constraints: raw_spec.topology_spread_constraints,
+            scheduler_name: s.scheduler_name,
+            node_selector: s.node_selector,
+            affinity: s.affinity,
+            tolerations: s.tolerations,
+            topology_spread_constraints: s.topology_spread_constraints,
             pvcs: volumes
                 .clone()
                 .filter_map(|v| v.claim(&metadata.name))
                 .collect(),
             disks: volumes.clone().filter_map(RawVolume::disk).collect(),
             resource_claims: PodResourceClaim::with_statuses(
-                &raw_spec.resource_claims,
+                &s.resource_claims,
                 &raw.status.resource_claim_statuses,
             ),
         };
-        let bound = !raw_spec.node_name.is_empty();
+        let bound = !s.node_name.is_empty();
         let images = images.chain(volumes.filter_map(RawVolume::image));
         let images = images.filter(|_| !bound).map(image_hash).collect();
-        let containers = raw_spec.containers.len() + raw_spec.init_containers.len();
+        let containers = s.containers.len() + s.init_containers.len();
         let extended_requests = if bound || spec.request.extended.is_empty() {
             Vec::new()
         } else {
-            extended_requests(&raw_spec.init_containers, &raw_spec.containers)
+            extended_requests(&s.init_containers, &s.containers)
         };
         let is_preemption = |c: &Value| {
             c["type"] == "DisruptionTarget"
@@ -427,7 +427,7 @@ impl From<RawPod> for Pod {
         Pod {
             metadata,
             spec,
-            node_name: raw_spec.node_name,
+            node_name: s.node_name,
             is_terminated: matches!(raw.status.phase.as_str(), "Succeeded" | "Failed"),
             conditions: if bound {
                 Vec::new()

@@ -71,17 +71,17 @@ impl Strategy for PodDisruptionBudget {
         let Some(spec) = object.get("spec") else {
             return errors;
         };
-        let (min_available, max_unavailable) = (
+        let (min, max) = (
             get_field(spec, "minAvailable"),
             get_field(spec, "maxUnavailable"),
         );
-        if let (Some(min_available), Some(max_unavailable)) = (min_available, max_unavailable) {
+        if let (Some(min), Some(max)) = (min, max) {
             let selector = spec.get("selector").unwrap_or(&Value::Null);
             let policy = spec
                 .get("unhealthyPodEvictionPolicy")
                 .unwrap_or(&Value::Null);
             let go_json = format!(
-                "{{\"MinAvailable\":{min_available},\"Selector\":{selector},\"MaxUnavailable\":{max_unavailable},\"UnhealthyPodEvictionPolicy\":{policy}}}"
+                "{{\"MinAvailable\":{min},\"Selector\":{selector},\"MaxUnavailable\":{max},\"UnhealthyPodEvictionPolicy\":{policy}}}"
             );
             errors.push(invalid_formatted(
                 &at,

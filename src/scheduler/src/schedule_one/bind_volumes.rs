@@ -121,8 +121,8 @@ impl SchedulingLoop {
     ) -> Result<(), CallError> {
         let (volume_meta, claim_meta) = (&volume.metadata, &claim.metadata);
         let reference = json!({
-            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim_meta.namespace, "name": claim_meta.name, "uid": claim_meta.uid,
-            "resourceVersion": claim_meta.resource_version,
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim_meta.namespace, "name": claim_meta.name,
+            "uid": claim_meta.uid, "resourceVersion": claim_meta.resource_version,
         });
         let mut patch = json!({
             "metadata": {"uid": volume_meta.uid, "resourceVersion": volume_meta.resource_version}, "spec": {"claimRef": reference},
