@@ -211,7 +211,9 @@ fn kernel(package: &Path) -> Result<(Vec<u8>, FileTree)> {
     for index_file in std::fs::read_dir(&index_dir)? {
         let index_file = index_file?;
         if index_file.file_type()?.is_file() {
-            let to = Path::new(MODULES).join(&release).join(index_file.file_name());
+            let to = Path::new(MODULES)
+                .join(&release)
+                .join(index_file.file_name());
             modules.data(to, std::fs::read(index_file.path())?, 0o644);
         }
     }

@@ -107,7 +107,8 @@ impl PackageLock {
     /// The lock file has no kernel.
     pub fn kernel(&self) -> Result<&LockedPackage> {
         let mut packages = self.packages.iter();
-        packages.find(|p| p.name.starts_with("linux-image-"))
+        packages
+            .find(|p| p.name.starts_with("linux-image-"))
             .context("the lock file has no kernel")
     }
 

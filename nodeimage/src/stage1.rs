@@ -36,7 +36,8 @@ fn main() -> ExitCode {
 fn run() -> Result<Infallible> {
     for (kind, mount_point) in [("devtmpfs", "/dev"), ("proc", "/proc"), ("sysfs", "/sys")] {
         let flags = MountFlags::NOSUID;
-        mount(kind, mount_point, kind, flags, None).with_context(|| format!("cannot mount {mount_point}"))?;
+        mount(kind, mount_point, kind, flags, None)
+            .with_context(|| format!("cannot mount {mount_point}"))?;
     }
     load_modules()?;
     let cmdline = fs::read_to_string("/proc/cmdline")?;
@@ -53,7 +54,8 @@ fn run() -> Result<Infallible> {
         mount_root(other)?;
     }
     for mount_point in ["/dev", "/proc", "/sys"] {
-        mount_move(mount_point, format!("{NEW_ROOT}{mount_point}")).with_context(|| format!("cannot move {mount_point}"))?;
+        mount_move(mount_point, format!("{NEW_ROOT}{mount_point}"))
+            .with_context(|| format!("cannot move {mount_point}"))?;
     }
     // The initramfs stays mounted below the root; removing its files frees their memory.
     for path in ["/init", "/modules", "/usr"] {

@@ -14,7 +14,11 @@ fn main() {
     ];
     // The kubelet itself serves some or all services of these files.
     let served_files = ["device_plugin.proto", "pod_resources.proto"];
-    for f in client_files.iter().chain(&served_files).chain(&["health.proto"]) {
+    for f in client_files
+        .iter()
+        .chain(&served_files)
+        .chain(&["health.proto"])
+    {
         println!("cargo::rerun-if-changed=proto/{f}");
     }
     let compile = |files: &[&str]| protox::compile(files, ["proto"]).expect("the files compile");

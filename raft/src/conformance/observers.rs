@@ -47,7 +47,9 @@ pub(super) async fn observers_see_changes_before_writes_return(store: &impl Stor
     commit(store, vec![delete("/a/2")]).await;
     let of_prefix = Arc::new(RecordingObserver::default());
     let of_all_keys = Arc::new(RecordingObserver::default());
-    let prefix_registration = store.observe(Range::prefix("/a/"), of_prefix.clone()).unwrap();
+    let prefix_registration = store
+        .observe(Range::prefix("/a/"), of_prefix.clone())
+        .unwrap();
     let _all_registration = store.observe(Range::all(), of_all_keys.clone()).unwrap();
     assert_eq!(
         pairs(&of_prefix.state.lock()),

@@ -59,7 +59,14 @@ pub(super) async fn transactions_need_their_preconditions(store: &impl Store) {
     commit(store, vec![put("b", "1")]).await;
 
     for (preconditions, failing) in [
-        (vec![modified_at("a", 1), modified_at("b", 2), modified_at("c", 0)], None),
+        (
+            vec![
+                modified_at("a", 1),
+                modified_at("b", 2),
+                modified_at("c", 0),
+            ],
+            None,
+        ),
         (vec![exists("a"), absent("c")], None),
         (vec![modified_at("a", 2)], Some(0)),
         (vec![modified_at("a", 0)], Some(0)),

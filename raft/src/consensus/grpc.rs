@@ -157,7 +157,9 @@ impl PeerTransport for GrpcTransport {
         });
         let result = match tokio::time::timeout(timeout, tokio::spawn(call)).await {
             Ok(Ok(Ok(result))) => result,
-            Ok(Err(join_error)) => return Err(PeerCallError::OutcomeUnknown(join_error.to_string())),
+            Ok(Err(join_error)) => {
+                return Err(PeerCallError::OutcomeUnknown(join_error.to_string()));
+            }
             Ok(Ok(Err(_))) | Err(_) => {
                 let address = &target.address;
                 let reason = format!("{address} did not answer within {timeout:?}");

@@ -364,7 +364,11 @@ pub(super) fn member_reports(raft: &Raft, node_id: u64) -> Vec<MemberReport> {
                 .replication
                 .as_ref()
                 .and_then(|matched| matched.get(id).copied().flatten());
-            let last_contact = if is_self { Some(Duration::ZERO) } else { contact };
+            let last_contact = if is_self {
+                Some(Duration::ZERO)
+            } else {
+                contact
+            };
             MemberReport {
                 id: *id,
                 member: member.clone(),

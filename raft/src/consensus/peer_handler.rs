@@ -99,7 +99,10 @@ impl PeerHandler {
         // Appends come from a leader, and a node that wants to join is no member yet.
         let exempt = matches!(request, PeerRequest::Admit(_) | PeerRequest::Append(_));
         let is_unknown = || self.raft.is_leader() && !membership::is_member(&self.raft, from);
-        !exempt && is_unknown() && read_index::confirm_as_leader(&self.raft).await.is_ok() && is_unknown()
+        !exempt
+            && is_unknown()
+            && read_index::confirm_as_leader(&self.raft).await.is_ok()
+            && is_unknown()
     }
 
     async fn route(

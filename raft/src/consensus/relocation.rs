@@ -45,7 +45,9 @@ fn members_to_inform(raft: &Raft, own_id: u64, member: &Member) -> Option<Vec<Pe
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
-    membership.get_node(&own_id).filter(|known| *known != member)?;
+    membership
+        .get_node(&own_id)
+        .filter(|known| *known != member)?;
     let others = membership.nodes().filter(|(id, _)| **id != own_id);
     let target = |(id, member): (&u64, &Member)| PeerTarget {
         id: *id,

@@ -287,7 +287,12 @@ impl SimulatedTransport {
 
 #[async_trait]
 impl PeerTransport for SimulatedTransport {
-    async fn call(&self, target: &PeerTarget, request: PeerRequest, timeout: Duration) -> CallResult {
+    async fn call(
+        &self,
+        target: &PeerTarget,
+        request: PeerRequest,
+        timeout: Duration,
+    ) -> CallResult {
         let simulation = &self.machine.simulation;
         if may_be_duplicated(&request)
             && simulation.network.duplicates(simulation)

@@ -118,7 +118,8 @@ impl ReceivedSnapshot {
     fn copy_vote_and_log(&self, active_db: &Arc<Db>) -> io::Result<()> {
         let mut batch = self.db.batch();
         let copy_vote = |vote: &[u8]| batch.put(ColumnFamily::Meta, keys::META_VOTE, vote);
-        active_db.get(ColumnFamily::Meta, keys::META_VOTE, copy_vote)
+        active_db
+            .get(ColumnFamily::Meta, keys::META_VOTE, copy_vote)
             .map_err(io::Error::other)?;
         let active_db = active_db.pin();
         let mut rows = active_db.rows(ColumnFamily::Log, None);

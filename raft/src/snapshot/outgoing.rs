@@ -186,7 +186,9 @@ impl RateLimiter {
             .last_sent
             .map(|last_sent| now.saturating_duration_since(last_sent));
         let pause_end = now + chunk_time.unwrap_or_default().min(PAUSE_MAX);
-        let send_at = self.free_at.map_or(pause_end, |free_at| free_at.max(pause_end));
+        let send_at = self
+            .free_at
+            .map_or(pause_end, |free_at| free_at.max(pause_end));
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         self.free_at = Some(send_at + cost);
         self.last_sent = Some(send_at);

@@ -184,7 +184,10 @@ impl RevisionView<'_> {
                     undo.seek(keys::undo(&key, Revision(u64::MAX)));
                 }
             }
-            if let Some((_, value)) = current.item().filter(|(current_key, _)| *current_key == key) {
+            if let Some((_, value)) = current
+                .item()
+                .filter(|(current_key, _)| *current_key == key)
+            {
                 if record.is_none() {
                     record = Some(decode_record(value)?);
                 }

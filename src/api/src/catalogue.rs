@@ -142,9 +142,12 @@ static CATALOGUE: LazyLock<Catalogue> = LazyLock::new(|| {
         };
         let verbs: Vec<&str> = verbs.split(',').collect();
         if sub.is_empty() {
-            catalogue.by_name
+            catalogue
+                .by_name
                 .insert((group, version, plural), catalogue.resources.len());
-            catalogue.by_kind.insert((group, version, kind), catalogue.resources.len());
+            catalogue
+                .by_kind
+                .insert((group, version, kind), catalogue.resources.len());
             catalogue.resources.push(Resource {
                 group,
                 version,

@@ -156,7 +156,8 @@ impl Schedule {
                 time.tomorrow().ok()?.start_of_day().ok()?
             } else if !hours.has(time.hour()) {
                 // Advances by elapsed time, so that hours skipped or repeated by daylight saving time are handled as in upstream.
-                time.checked_add(i64::from(60 - time.minute()).minutes()).ok()?
+                time.checked_add(i64::from(60 - time.minute()).minutes())
+                    .ok()?
             } else if !minutes.has(time.minute()) {
                 time.checked_add(1.minute()).ok()?
             } else {

@@ -57,8 +57,8 @@ fn is_plain(s: &str, allows_dots: bool) -> bool {
         && alnum(last)
         && bytes.iter().enumerate().all(|(i, &c)| {
             alnum(c)
-                || (c == bytes'-' && bytes[i - 1] != bytes'.' && bytes[i + 1] != bytes'.')
-                || (allows_dots && c == bytes'.' && bytes[i - 1] != bytes'.' && bytes[i + 1] != bytes'.')
+                || (c == b'-' && bytes[i - 1] != b'.' && bytes[i + 1] != b'.')
+                || (allows_dots && c == b'.' && bytes[i - 1] != b'.' && bytes[i + 1] != b'.')
         })
 }
 

@@ -318,7 +318,10 @@ impl<'a> Translation<'a> {
                 };
                 let valid = |c: char| c.is_ascii_alphanumeric() || c == '_';
                 if name.is_empty() || !name.chars().all(valid) {
-                    return Err(error("invalid character class range", self.since(token_start)));
+                    return Err(error(
+                        "invalid character class range",
+                        self.since(token_start),
+                    ));
                 }
                 let p = if negated { 'P' } else { 'p' };
                 self.out.push_str(&format!("\\{p}{{{name}}}"));
@@ -403,7 +406,10 @@ impl<'a> Translation<'a> {
                 self.rest = rest;
                 let class_name = name.strip_prefix('^').unwrap_or(name);
                 if !POSIX_CLASSES.contains(&class_name) {
-                    return Err(error("invalid character class range", self.since(token_start)));
+                    return Err(error(
+                        "invalid character class range",
+                        self.since(token_start),
+                    ));
                 }
                 self.out.push_str(&format!("[:{name}:]"));
                 continue;
@@ -418,7 +424,10 @@ impl<'a> Translation<'a> {
                 self.take();
                 let high = self.class_char(opening)?;
                 if high < low {
-                    return Err(error("invalid character class range", self.since(token_start)));
+                    return Err(error(
+                        "invalid character class range",
+                        self.since(token_start),
+                    ));
                 }
                 self.out.push('-');
                 self.push_literal(high);

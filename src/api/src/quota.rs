@@ -277,7 +277,8 @@ pub fn missing_resources<'a>(pod: &'a Value, tracked: &[&'a str]) -> Vec<(&'a st
 fn service(service: &Value) -> ResourceList {
     let ports = list(service, &["spec", "ports"]);
     let kind = text(service, &["spec", "type"]);
-    let allocates = get(service, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&Value::Bool(false));
+    let allocates =
+        get(service, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&Value::Bool(false));
     let node_ports = match kind {
         "NodePort" => ports.len(),
         "LoadBalancer" if allocates => ports.len(),

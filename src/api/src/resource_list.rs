@@ -18,7 +18,8 @@ pub const HUGE_PAGES: &str = "hugepages-";
 /// Parses a resource list; values that are not quantities are left out.
 pub fn read(v: Option<&Value>) -> ResourceList {
     let entries = v.and_then(Value::as_object).into_iter().flatten();
-    entries.filter_map(|(name, v)| Some((name.clone(), quantity(v)?)))
+    entries
+        .filter_map(|(name, v)| Some((name.clone(), quantity(v)?)))
         .collect()
 }
 
@@ -33,7 +34,8 @@ fn quantity(value: &Value) -> Option<Quantity> {
 /// The resource list with quantities in canonical form.
 pub fn write(amounts: &ResourceList) -> Value {
     let entries = amounts.iter();
-    entries.map(|(name, q)| (name.clone(), Value::from(q.to_string())))
+    entries
+        .map(|(name, q)| (name.clone(), Value::from(q.to_string())))
         .collect()
 }
 

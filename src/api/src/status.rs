@@ -190,7 +190,8 @@ impl Status {
             return None;
         }
         let text = |value: &Value, k: &str| {
-            value.get(k)
+            value
+                .get(k)
                 .and_then(Value::as_str)
                 .unwrap_or_default()
                 .to_owned()

@@ -33,7 +33,9 @@ pub fn decode_value(
     if !(value.is_object() || value.is_null()) || !is_text("apiVersion") || !is_text("kind") {
         // These errors are the same for all kinds.
         let builtin = schema.as_builtin_schema();
-        return kontiki_schema::decode_value(value, duplicates, body, builtin, expected, strictness);
+        return kontiki_schema::decode_value(
+            value, duplicates, body, builtin, expected, strictness,
+        );
     }
     let kind = text(&value, &["kind"]);
     if kind.is_empty() {

@@ -127,7 +127,8 @@ impl ApiService {
 
     /// Whether both APIServices look the same in discovery.
     fn is_same_in_discovery(&self, other: &ApiService) -> bool {
-        let discovery_fields = |s: &ApiService| (s.group_priority, s.version_priority, s.server.is_some());
+        let discovery_fields =
+            |s: &ApiService| (s.group_priority, s.version_priority, s.server.is_some());
         discovery_fields(self) == discovery_fields(other)
     }
 }

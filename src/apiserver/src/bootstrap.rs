@@ -244,7 +244,11 @@ async fn set_service_cidr_ready(engine: &Engine) -> Result<(), ApiError> {
         .expect("the resource is in the catalogue");
     let has_conditions =
         |e: &Entry| kontiki_api::object::get(&e.decode(), &["status", "conditions"]).is_some();
-    if kind.cache.get("", "kubernetes").is_some_and(|e| has_conditions(&e)) {
+    if kind
+        .cache
+        .get("", "kubernetes")
+        .is_some_and(|e| has_conditions(&e))
+    {
         return Ok(());
     }
     let ready = json!({
@@ -358,7 +362,9 @@ async fn ensure(engine: &Engine, wanted: BootstrapObject) -> Result<(), ApiError
     object["kind"] = kind.resource.kind.into();
     kind.set_defaults(&mut object);
     match kind.cache.get(namespace, name(&object)) {
-        Some(existing) if group == RBAC => return reconcile(engine, &kind, &existing, object).await,
+        Some(existing) if group == RBAC => {
+            return reconcile(engine, &kind, &existing, object).await;
+        }
         Some(_) => return Ok(()),
         None => {}
     }

@@ -167,7 +167,8 @@ impl Cache {
     /// The entry of a value from the store's state or history. An entry of the same revision is reused.
     pub(crate) fn loaded_entry(&self, place: &str, kv: &KeyValue) -> Option<Arc<Entry>> {
         let cached = self.inner.read().entries.get(place).cloned();
-        cached.filter(|e| e.revision == kv.mod_revision.0)
+        cached
+            .filter(|e| e.revision == kv.mod_revision.0)
             .or_else(|| {
                 self.entry(place, &kv.value, kv.mod_revision.0)
                     .map(Arc::new)

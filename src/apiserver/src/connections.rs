@@ -151,7 +151,10 @@ impl Connections {
             sending: Mutex::default(),
             started: self.started,
         });
-        by_address.entry(address).or_default().push(connection.clone());
+        by_address
+            .entry(address)
+            .or_default()
+            .push(connection.clone());
         Some(OpenConnection {
             connection,
             connections: self.clone(),
@@ -168,7 +171,8 @@ impl Connections {
         let unauthenticated = of_client.iter().filter(|c| !c.is_authenticated()).count();
         let total: usize = by_address.values().map(Vec::len).sum();
         let candidate = if unauthenticated >= self.limits.unauthenticated_by_address {
-            let slow_before = now_ms(self.started).saturating_sub(ms(self.limits.authentication_time));
+            let slow_before =
+                now_ms(self.started).saturating_sub(ms(self.limits.authentication_time));
             let slow = of_client.iter();
             let slow = slow.filter(|c| !c.is_authenticated() && c.active_ms() <= slow_before);
             slow.min_by_key(|c| c.active_ms())

@@ -54,7 +54,9 @@ impl Discovery {
             .into_iter()
             .chain(built_in_metrics_api)
             .collect();
-        let served = all_kinds.iter().map(|k| (k.resource.group, k.resource.version));
+        let served = all_kinds
+            .iter()
+            .map(|k| (k.resource.group, k.resource.version));
         let extended = extensions
             .iter()
             .map(|e| (e.service.group, e.service.version));

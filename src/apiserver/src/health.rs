@@ -264,7 +264,10 @@ pub(crate) async fn answer(
             }
         }
     }
-    let unknown: Vec<&&str> = excluded.iter().filter(|e| !all_checks.contains(e)).collect();
+    let unknown: Vec<&&str> = excluded
+        .iter()
+        .filter(|e| !all_checks.contains(e))
+        .collect();
     if !unknown.is_empty() {
         let names: Vec<String> = unknown.iter().map(|u| format!("{u:?}")).collect();
         lines.push_str(&format!(

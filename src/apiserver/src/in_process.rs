@@ -169,10 +169,16 @@ impl Api for InProcessApi {
         // No component reads warnings.
         query.push(("fieldValidation", "Ignore".into()));
         let query = Query::from_pairs(query);
-        let path = ResourcePath::new(request.resource, request.namespace, request.name, request.subresource);
+        let path = ResourcePath::new(
+            request.resource,
+            request.namespace,
+            request.name,
+            request.subresource,
+        );
         if let Some(service) = self.extension(request.resource) {
             let uri = path.uri(&query);
-            let answer = self.send_to_extension(&service, (method, &uri), content_type, request.body);
+            let answer =
+                self.send_to_extension(&service, (method, &uri), content_type, request.body);
             return answer.await;
         }
         let (reply, _) = self

@@ -86,25 +86,24 @@ pub(crate) fn apply(
         versions,
     };
     let live = live.map(|l| kind.to_served_version(l));
-    let mut applied =
-        managed::apply(kind.schema(), live.as_ref(), config, &ctx, force).map_err(
-            |e| match &e {
-                ApplyError::Conflicts(conflicts) => {
-                    let mut conflict = ApiError::new(Reason::Conflict, e.to_string());
-                    conflict.0.causes = conflicts
-                        .iter()
-                        .map(|c| Cause {
-                            reason: "FieldManagerConflict".into(),
-                            message: c.message(),
-                            field: c.field.clone(),
-                        })
-                        .collect();
-                    conflict
-                }
-                ApplyError::BadRequest(_) => ApiError::bad_request(e.to_string()),
-                ApplyError::SchemaMismatch { .. } => ApiError::new(Reason::Unknown, e.to_string()),
-            },
-        )?;
+    let mut applied = managed::apply(kind.schema(), live.as_ref(), config, &ctx, force).map_err(
+        |e| match &e {
+            ApplyError::Conflicts(conflicts) => {
+                let mut conflict = ApiError::new(Reason::Conflict, e.to_string());
+                conflict.0.causes = conflicts
+                    .iter()
+                    .map(|c| Cause {
+                        reason: "FieldManagerConflict".into(),
+                        message: c.message(),
+                        field: c.field.clone(),
+                    })
+                    .collect();
+                conflict
+            }
+            ApplyError::BadRequest(_) => ApiError::bad_request(e.to_string()),
+            ApplyError::SchemaMismatch { .. } => ApiError::new(Reason::Unknown, e.to_string()),
+        },
+    )?;
     // Apply configurations lack the zero values of fields that upstream always serializes.
     match kind.custom() {
         None => {
@@ -113,7 +112,12 @@ pub(crate) fn apply(
         }
         Some(custom) => {
             let (schema, expected) = (&custom.version().schema, schemas::expected(kind.resource));
-            kontiki_apiextensions::check_patched(&mut applied, schema, expected, Strictness::Ignore)?;
+            kontiki_apiextensions::check_patched(
+                &mut applied,
+                schema,
+                expected,
+                Strictness::Ignore,
+            )?;
         }
     }
     kind.to_engine_version_with_defaults(&mut applied);

@@ -140,7 +140,13 @@ pub(crate) fn negotiate(
         let Some(format) = format_of(clause.media) else {
             continue;
         };
-        let param = |name: &str| clause.params.iter().find(|(k, _)| *k == name).map(|(_, v)| *v);
+        let param = |name: &str| {
+            clause
+                .params
+                .iter()
+                .find(|(k, _)| *k == name)
+                .map(|(_, v)| *v)
+        };
         accepted.format = format;
         let (kind, group, version) = (param("as"), param("g"), param("v"));
         accepted.transform = match kind {

@@ -201,9 +201,11 @@ impl OpenApi {
             let document = OpenApi::v2_document(&self.v2, kinds, |api, others| api.v2(others));
             self.document(&document, "application/json", headers)
         };
-        response.headers_mut()
+        response
+            .headers_mut()
             .append(VARY, HeaderValue::from_static("Accept-Encoding"));
-        response.headers_mut()
+        response
+            .headers_mut()
             .append(VARY, HeaderValue::from_static("Accept"));
         response
     }
@@ -260,23 +262,28 @@ impl OpenApi {
         if !hash.is_empty() && hash != document.etag {
             let mut response = Response::new(Body::empty());
             *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
-            if let Ok(v) = HeaderValue::from_str(&format!("/openapi/v3/{name}?hash={}", document.etag)) {
+            if let Ok(v) =
+                HeaderValue::from_str(&format!("/openapi/v3/{name}?hash={}", document.etag))
+            {
                 response.headers_mut().insert(http::header::LOCATION, v);
             }
             return response;
         }
         let mut response = self.document(&document, "application/json", headers);
         if !hash.is_empty() {
-            response.headers_mut()
+            response
+                .headers_mut()
                 .insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
             let expires = self.started + jiff::SignedDuration::from_hours(24 * 365);
             if let Ok(v) = HeaderValue::from_str(&http_date(expires)) {
                 response.headers_mut().insert(http::header::EXPIRES, v);
             }
         }
-        response.headers_mut()
+        response
+            .headers_mut()
             .append(VARY, HeaderValue::from_static("Accept-Encoding"));
-        response.headers_mut()
+        response
+            .headers_mut()
             .append(VARY, HeaderValue::from_static("Accept"));
         response
     }

@@ -73,7 +73,11 @@ impl WriteOptions {
         if given_manager.len() > FIELD_MANAGER_BYTES_MAX {
             errors.push(Error::too_long(&path, FIELD_MANAGER_BYTES_MAX));
         }
-        if let Some((i, c)) = given_manager.chars().enumerate().find(|(_, c)| c.is_control()) {
+        if let Some((i, c)) = given_manager
+            .chars()
+            .enumerate()
+            .find(|(_, c)| c.is_control())
+        {
             let detail = format!("invalid character {c:?} (at position {i})");
             errors.push(Error::invalid(&path, given_manager, detail));
         }

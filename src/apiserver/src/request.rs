@@ -221,7 +221,8 @@ impl Segments<'_> {
             self.left = rest;
             percent_decode_str(part).decode_utf8_lossy().into_owned()
         });
-        let is_unambiguous = |part: &String| !matches!(&**part, "" | "." | "..") && !part.contains('/');
+        let is_unambiguous =
+            |part: &String| !matches!(&**part, "" | "." | "..") && !part.contains('/');
         match next.filter(is_unambiguous) {
             Some(part) => Ok(Some(part)),
             None => Err(ApiError::bad_request(format!(

@@ -140,27 +140,34 @@ fn ready_endpoint(
     }
     let port_name = wanted.map_or("", |p| object::text(p, &["name"]));
     let mut ready = Vec::new();
-    objects.each_in_namespace("discovery.k8s.io", "endpointslices", namespace, &mut |slice| {
-        if object::text(slice, &["metadata", "labels", "kubernetes.io/service-name"]) != name {
-            return;
-        }
-        let mut ports = object::list(slice, &["ports"]).iter();
-        let port = ports
-            .find(|p| object::text(p, &["name"]) == port_name)
-            .and_then(|p| u16::try_from(object::int(p, &["port"])?).ok());
-        let Some(port) = port else { return };
-        for endpoint in object::list(slice, &["endpoints"]) {
-            let is_ready = object::get(endpoint, &["conditions", "ready"]).and_then(Value::as_bool);
-            let address = object::list(endpoint, &["addresses"]).first();
-            if let (true, Some(host)) = (is_ready.unwrap_or(true), address.and_then(Value::as_str))
-            {
-                let target = object::text(endpoint, &["targetRef", "name"]).to_owned();
-                let node = object::text(endpoint, &["nodeName"]).to_owned();
-                let host = host.to_owned();
-                ready.push((target, ServiceEndpoint { node, host, port }));
+    objects.each_in_namespace(
+        "discovery.k8s.io",
+        "endpointslices",
+        namespace,
+        &mut |slice| {
+            if object::text(slice, &["metadata", "labels", "kubernetes.io/service-name"]) != name {
+                return;
             }
-        }
-    });
+            let mut ports = object::list(slice, &["ports"]).iter();
+            let port = ports
+                .find(|p| object::text(p, &["name"]) == port_name)
+                .and_then(|p| u16::try_from(object::int(p, &["port"])?).ok());
+            let Some(port) = port else { return };
+            for endpoint in object::list(slice, &["endpoints"]) {
+                let is_ready =
+                    object::get(endpoint, &["conditions", "ready"]).and_then(Value::as_bool);
+                let address = object::list(endpoint, &["addresses"]).first();
+                if let (true, Some(host)) =
+                    (is_ready.unwrap_or(true), address.and_then(Value::as_str))
+                {
+                    let target = object::text(endpoint, &["targetRef", "name"]).to_owned();
+                    let node = object::text(endpoint, &["nodeName"]).to_owned();
+                    let host = host.to_owned();
+                    ready.push((target, ServiceEndpoint { node, host, port }));
+                }
+            }
+        },
+    );
     ready.shuffle(&mut rand::rng());
     let found = ready
         .into_iter()

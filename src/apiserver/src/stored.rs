@@ -99,7 +99,10 @@ fn write_fields_with(
     let mut defaults_by_field: BTreeMap<&str, Vec<&EncodedDefault<'_>>> = BTreeMap::new();
     defaults_by_field.extend(map.keys().map(|name| (name.as_str(), Vec::new())));
     for default in defaults {
-        defaults_by_field.entry(default.path[depth]).or_default().push(default);
+        defaults_by_field
+            .entry(default.path[depth])
+            .or_default()
+            .push(default);
     }
     for (name, defaults) in defaults_by_field {
         if depth == 0 && is_first(name) {

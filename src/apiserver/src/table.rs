@@ -63,7 +63,11 @@ fn row(
 }
 
 /// The object's metadata alone.
-fn partial_metadata(strategy: &dyn Strategy, mut object: Value, accepted: &AcceptedMediaType) -> Value {
+fn partial_metadata(
+    strategy: &dyn Strategy,
+    mut object: Value,
+    accepted: &AcceptedMediaType,
+) -> Value {
     let meta = object.get_mut("metadata");
     let mut meta = meta.map_or_else(|| Value::Object(Map::new()), Value::take);
     // Upstream adds these annotations only when it encodes a whole object, so its `PartialObjectMetadata` lacks them.

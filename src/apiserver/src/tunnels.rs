@@ -116,7 +116,11 @@ impl Tunnels {
             let token = task_group.token().clone();
             let run = async {
                 match connection.await {
-                    Ok(io) => tunnels.run(&node, TokioIo::new(io), expiry, &task_group).await,
+                    Ok(io) => {
+                        tunnels
+                            .run(&node, TokioIo::new(io), expiry, &task_group)
+                            .await
+                    }
                     Err(e) => {
                         tracing::debug!(node, error = chain(&e), "a tunnel could not be opened");
                     }

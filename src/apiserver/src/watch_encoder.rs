@@ -94,7 +94,12 @@ impl WatchEncoder {
                     with_columns,
                 )
             }
-            _ => table::transformed(&*self.kind.strategy, object, &self.accepted, self.clock.now()),
+            _ => table::transformed(
+                &*self.kind.strategy,
+                object,
+                &self.accepted,
+                self.clock.now(),
+            ),
         };
         if self.accepted.format == Format::Protobuf {
             // The error is JSON, which every client reads.

@@ -254,7 +254,10 @@ impl TokenAuthenticator for ServiceAccountAuthenticator {
             return Ok(None);
         };
         let api_audiences: Vec<&str> = tokens.issuer.urls().collect();
-        if tokens.matching_audiences(&claims, &api_audiences).is_empty() {
+        if tokens
+            .matching_audiences(&claims, &api_audiences)
+            .is_empty()
+        {
             return Err(unauthorized());
         }
         let read_user = || {

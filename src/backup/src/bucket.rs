@@ -32,7 +32,11 @@ pub(crate) struct Bucket {
 
 impl Bucket {
     /// Opens a bucket. `destination` is its URL, as messages print it; `location` is that URL without `s3://`.
-    pub(crate) fn open(destination: &str, location: &str, options: &BucketOptions) -> Result<Bucket, Error> {
+    pub(crate) fn open(
+        destination: &str,
+        location: &str,
+        options: &BucketOptions,
+    ) -> Result<Bucket, Error> {
         let invalid = |reason: String| Error::Invalid {
             destination: destination.to_owned(),
             reason,

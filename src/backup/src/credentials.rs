@@ -22,7 +22,10 @@ impl std::fmt::Debug for Credentials {
 /// Reads the credentials from environment variables, else from the file that the environment names, else from `~/.aws/credentials`.
 pub(crate) fn find(env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Credentials>, String> {
     let variable = |name: &str| env(name).filter(|value| !value.is_empty());
-    match (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")) {
+    match (
+        variable("AWS_ACCESS_KEY_ID"),
+        variable("AWS_SECRET_ACCESS_KEY"),
+    ) {
         (Some(access_key_id), Some(secret_access_key)) => {
             return Ok(Some(Credentials {
                 access_key_id,

@@ -301,7 +301,10 @@ impl Checker<'_> {
                 continue;
             }
             let first_variable = self.types.variables(signature.variables);
-            let wanted = signature.args.iter().map(|t| instantiate(t, first_variable));
+            let wanted = signature
+                .args
+                .iter()
+                .map(|t| instantiate(t, first_variable));
             let wanted: Vec<Type> = wanted.collect();
             if !self.types.assign_all(args, &wanted) {
                 continue;

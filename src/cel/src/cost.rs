@@ -130,7 +130,9 @@ fn by_sizes(function: &str, args: &[Value<'_>]) -> u64 {
         | "strings.quote"
         | "bytes"
         | "jsonpatch.escapeKey" => scaled(arg_size(0), STRING_FACTOR),
-        "string" if matches!(args.first(), Some(Value::Bytes(_))) => scaled(arg_size(0), STRING_FACTOR),
+        "string" if matches!(args.first(), Some(Value::Bytes(_))) => {
+            scaled(arg_size(0), STRING_FACTOR)
+        }
         "ip" => match args.first() {
             Some(Value::Opaque(_)) => 1,
             _ => scaled(arg_size(0), STRING_FACTOR),
@@ -144,7 +146,9 @@ fn by_sizes(function: &str, args: &[Value<'_>]) -> u64 {
                 Some(Value::String(text)) => scaled(text.len() as u64, STRING_FACTOR),
                 _ => 0,
             };
-            scaled(2 * arg_size(0), STRING_FACTOR) + parse_cost + u64::from(function == "containsCIDR") * 2
+            scaled(2 * arg_size(0), STRING_FACTOR)
+                + parse_cost
+                + u64::from(function == "containsCIDR") * 2
         }
         "validate" => match args.first() {
             Some(Value::Opaque(opaque)) => match &**opaque {

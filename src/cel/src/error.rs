@@ -118,6 +118,13 @@ fn display(source: &str, at: usize, message: &str) -> String {
             c => pointer_line.push(if is_wide(c) { '\u{ff0e}' } else { '.' }),
         }
     }
-    pointer_line.push(if is_wide(chars.next()) { '\u{ff3e}' } else { '^' });
-    format!("{head}\n | {}\n | {pointer_line}", snippet.replace('\t', " "))
+    pointer_line.push(if is_wide(chars.next()) {
+        '\u{ff3e}'
+    } else {
+        '^'
+    });
+    format!(
+        "{head}\n | {}\n | {pointer_line}",
+        snippet.replace('\t', " ")
+    )
 }

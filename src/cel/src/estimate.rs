@@ -96,7 +96,9 @@ impl<'a> Estimate<'a> {
             // Upstream treats the first step of a path as the variable.
             (Origin::None, _) => self.root,
             (Origin::Declared(parent), Part::Items) => parent.element(),
-            (Origin::Declared(parent), Part::Keys) => matches!(parent.kind, Type::Map(_)).then_some(&KEY),
+            (Origin::Declared(parent), Part::Keys) => {
+                matches!(parent.kind, Type::Map(_)).then_some(&KEY)
+            }
             (Origin::Declared(_), Part::Indices) => None,
             (Origin::Declared(parent), Part::Field(name)) => match &parent.kind {
                 Type::Object(object) => object.field(name).map(|field| &field.declaration),

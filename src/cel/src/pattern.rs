@@ -22,7 +22,9 @@ pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
 pub(crate) fn compile_within(pattern: &str, bytes_left: &mut usize) -> Option<Regex> {
     let translated = translate(pattern).ok()?;
     let available = std::mem::take(bytes_left);
-    let mut sizes = SIZE_STEPS.into_iter().take_while(|bytes| *bytes <= available);
+    let mut sizes = SIZE_STEPS
+        .into_iter()
+        .take_while(|bytes| *bytes <= available);
     let (bytes, regex) = sizes.find_map(|bytes| Some((bytes, build(&translated, bytes)?)))?;
     *bytes_left = available - bytes;
     Some(regex)

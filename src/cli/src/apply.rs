@@ -73,11 +73,16 @@ pub async fn run(client: &RestClient, text: &str, out: &mut dyn Write) -> Result
     for manifest in parse(text)? {
         let path = format!(
             "{}?fieldManager=kontiki&force=true",
-            manifest.resource.path(Some(&manifest.namespace), Some(&manifest.name))
+            manifest
+                .resource
+                .path(Some(&manifest.namespace), Some(&manifest.name))
         );
         let body = Bytes::from(serde_json::to_vec(&manifest.object)?);
-        let reference =
-            format!("{}.{}/{}", manifest.resource.singular, manifest.resource.group, manifest.name).replace("./", "/");
+        let reference = format!(
+            "{}.{}/{}",
+            manifest.resource.singular, manifest.resource.group, manifest.name
+        )
+        .replace("./", "/");
         let answer = client
             .raw(
                 http::Method::PATCH,

@@ -71,7 +71,11 @@ pub async fn rotate_key(
     let response: SigningKeys = endpoint::parse(&body)?;
     let added = response.keys.last().context("there are no keys")?;
     let signs_from = added.signs_from.as_deref().unwrap_or("now");
-    writeln!(out, "{} is the new key; it signs from {signs_from} on", added.id)?;
+    writeln!(
+        out,
+        "{} is the new key; it signs from {signs_from} on",
+        added.id
+    )?;
     let mut last_response = Instant::now();
     loop {
         match read(client).await {
@@ -102,7 +106,8 @@ fn describe(status: &SigningKeys) -> String {
             (false, None) => "signs soon, when all masters have it",
             (false, Some(_)) => "replaced",
         };
-        let text_or = |time: &Option<String>, default: &str| time.clone().unwrap_or_else(|| default.into());
+        let text_or =
+            |time: &Option<String>, default: &str| time.clone().unwrap_or_else(|| default.into());
         [
             k.id.clone(),
             text_or(&k.algorithm, "ES256"),

@@ -107,7 +107,10 @@ impl Kubeconfig {
     /// The kubeconfig is malformed or incomplete; the error is the reason as text.
     pub fn parse(text: &str, path: &Path) -> Result<Kubeconfig, String> {
         let view: KubeconfigView = serde_yaml_ng::from_str(text).map_err(|e| e.to_string())?;
-        let context = view.contexts.iter().find(|c| c.name == view.current_context);
+        let context = view
+            .contexts
+            .iter()
+            .find(|c| c.name == view.current_context);
         let (c, u) = match (context, view.clusters.as_slice()) {
             (None, [only]) if view.contexts.is_empty() => (only, None),
             (None, _) => return Err(format!("there is no context {:?}", view.current_context)),
@@ -168,8 +171,9 @@ impl Kubeconfig {
         };
         Ok(Kubeconfig {
             server: c.cluster.server.clone(),
-            ca_pem: ca
-                .ok_or_else(|| format!("cluster {cluster_name:?} has no certificate-authority-data"))?,
+            ca_pem: ca.ok_or_else(|| {
+                format!("cluster {cluster_name:?} has no certificate-authority-data")
+            })?,
             identity,
             token: u.token.clone(),
         })

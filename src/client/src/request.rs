@@ -25,7 +25,11 @@ pub(crate) fn to_http_parts(request: &Request) -> (http::Method, String, &'stati
         path.push('/');
         path.push_str(request.subresource);
     }
-    let query: Vec<(&str, &str)> = request.query.iter().map(|(k, v)| (*k, v.as_str())).collect();
+    let query: Vec<(&str, &str)> = request
+        .query
+        .iter()
+        .map(|(k, v)| (*k, v.as_str()))
+        .collect();
     let json = "application/json";
     let (method, content_type) = match request.verb {
         Verb::Get => (http::Method::GET, json),
@@ -54,7 +58,11 @@ pub(crate) fn list_path(resource: &Resource, params: &ListParams) -> String {
 }
 
 /// The path and query of a watch request, which the server closes after the timeout.
-pub(crate) fn watch_path(resource: &Resource, params: &WatchParams, timeout_seconds: u64) -> String {
+pub(crate) fn watch_path(
+    resource: &Resource,
+    params: &WatchParams,
+    timeout_seconds: u64,
+) -> String {
     let timeout = timeout_seconds.to_string();
     let query = [
         ("watch", "true"),

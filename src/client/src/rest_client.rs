@@ -494,7 +494,9 @@ impl ClientState {
         if let Some(a) = &self.authorization {
             builder = builder.header(AUTHORIZATION, a.clone());
         }
-        builder.body(Full::new(body)).expect("address and path are valid")
+        builder
+            .body(Full::new(body))
+            .expect("address and path are valid")
     }
 }
 

@@ -65,7 +65,9 @@ impl ContainerdConfig {
         let system = ["/usr/sbin", "/usr/bin"].map(PathBuf::from);
         // A system directory is not moved to the front, so that a runc in /usr/local keeps its precedence.
         let binary_dir = binary_dir.filter(|dir| !system.contains(dir));
-        let dirs = binary_dir.into_iter().chain(std::env::split_paths(&inherited));
+        let dirs = binary_dir
+            .into_iter()
+            .chain(std::env::split_paths(&inherited));
         let dirs = dirs.chain(system).filter(|dir| dir.is_absolute());
         std::env::join_paths(dirs).unwrap_or(inherited)
     }

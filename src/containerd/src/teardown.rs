@@ -85,7 +85,11 @@ fn processes_of_socket(entries: &[ProcEntry], socket: &Path) -> Vec<i32> {
                 .split_once(&address)
                 .is_some_and(|(_, rest)| rest.is_empty() || rest.starts_with(' '))
     };
-    let mut found: Vec<i32> = entries.iter().filter(|p| is_shim(p)).map(|p| p.pid).collect();
+    let mut found: Vec<i32> = entries
+        .iter()
+        .filter(|p| is_shim(p))
+        .map(|p| p.pid)
+        .collect();
     let mut next = 0;
     while let Some(parent) = found.get(next).copied() {
         found.extend(entries.iter().filter(|p| p.parent == parent).map(|p| p.pid));

@@ -311,7 +311,9 @@ impl AttachDetachController {
             } else {
                 None
             };
-            if is_exclusive && self.is_attached_elsewhere(&wanted_volume.volume.metadata.name, node_name) {
+            if is_exclusive
+                && self.is_attached_elsewhere(&wanted_volume.volume.metadata.name, node_name)
+            {
                 continue;
             }
             let r = storage_resource("volumeattachments");
@@ -345,7 +347,12 @@ impl AttachDetachController {
         for wanted_volume in &plan.blocked {
             let name = &wanted_volume.volume.metadata.name;
             let users = self.pods_of(&wanted_volume.volume);
-            let is_on_other_node = |p: &&Arc<Pod>| wanted_volume.pods.iter().all(|local| local.node_name != p.node_name);
+            let is_on_other_node = |p: &&Arc<Pod>| {
+                wanted_volume
+                    .pods
+                    .iter()
+                    .all(|local| local.node_name != p.node_name)
+            };
             let users: Vec<&str> = users
                 .iter()
                 .filter(|p| !p.node_name.is_empty())
@@ -359,7 +366,10 @@ impl AttachDetachController {
             };
             current.insert(
                 name,
-                (*wanted_volume, format!("Multi-Attach error for volume {name:?} {why}")),
+                (
+                    *wanted_volume,
+                    format!("Multi-Attach error for volume {name:?} {why}"),
+                ),
             );
         }
         for wanted_volume in wanted {

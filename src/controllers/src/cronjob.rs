@@ -135,7 +135,8 @@ impl CronJobController {
             }
             _ => {
                 let message = format!("Deleted job {}", m.name);
-                self.recorder.normal(object_ref, "SuccessfulDelete", message);
+                self.recorder
+                    .normal(object_ref, "SuccessfulDelete", message);
                 Ok(())
             }
         }
@@ -154,7 +155,8 @@ impl CronJobController {
         let job: Value = match self.client.create(known::jobs(), namespace, &job).await {
             Ok(created) => {
                 let message = format!("Created job {name}");
-                self.recorder.normal(object_ref, "SuccessfulCreate", message);
+                self.recorder
+                    .normal(object_ref, "SuccessfulCreate", message);
                 created
             }
             // The controller was stopped before it could write the status.

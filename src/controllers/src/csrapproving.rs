@@ -144,13 +144,15 @@ fn permissions(
     request: &Pkcs10Request,
 ) -> Vec<ApprovalPermission> {
     let signer = Signer::from_name(&csr.spec.signer_name);
-    let is_kubelet_client = |s: Signer| s == Signer::ApiServerClientKubelet && s.check(csr, request).is_ok();
+    let is_kubelet_client =
+        |s: Signer| s == Signer::ApiServerClientKubelet && s.check(csr, request).is_ok();
     if !signer.is_some_and(is_kubelet_client) {
         return Vec::new();
     }
     let self_renewal =
         (csr.spec.username == request.common_name).then_some(ApprovalPermission::SelfNodeClient);
-    self_renewal.into_iter()
+    self_renewal
+        .into_iter()
         .chain([ApprovalPermission::NodeClient])
         .collect()
 }
@@ -166,7 +168,11 @@ enum NodeLiveness {
     Alive,
 }
 
-fn liveness(node: Option<&NodeView>, lease: Option<&Lease>, earlier_version: Option<&str>) -> NodeLiveness {
+fn liveness(
+    node: Option<&NodeView>,
+    lease: Option<&Lease>,
+    earlier_version: Option<&str>,
+) -> NodeLiveness {
     let is_ready = |n: &&NodeView| n.condition("Ready").is_some_and(|c| c.status == "True");
     if node.filter(is_ready).is_none() {
         return NodeLiveness::Dead;

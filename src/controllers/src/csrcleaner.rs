@@ -56,7 +56,9 @@ fn expiration(csr: &CertificateSigningRequest) -> Option<Timestamp> {
             .ok(),
         CsrState::Denied => after_condition("Denied", DECIDED_TTL),
         CsrState::Failed => after_condition("Failed", DECIDED_TTL),
-        CsrState::Approved if csr.status.certificate.is_empty() => after_condition("Approved", PENDING_TTL),
+        CsrState::Approved if csr.status.certificate.is_empty() => {
+            after_condition("Approved", PENDING_TTL)
+        }
         CsrState::Approved => {
             let not_after = Validity::of(&csr.certificate_pem())
                 .ok()

@@ -114,7 +114,8 @@ fn validity(life: Duration, now: Timestamp) -> (Timestamp, Timestamp) {
     let signed = |d: Duration| SignedDuration::try_from(d).unwrap_or(SignedDuration::MAX);
     (
         now.saturating_sub(signed(backdate)).unwrap_or(now),
-        now.saturating_add(signed(until_expiry)).unwrap_or(Timestamp::MAX),
+        now.saturating_add(signed(until_expiry))
+            .unwrap_or(Timestamp::MAX),
     )
 }
 

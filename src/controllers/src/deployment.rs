@@ -220,7 +220,8 @@ impl DeploymentController {
                     "Failed to create new replica set {:?}: {e}",
                     object::name(&set)
                 );
-                self.recorder.warning(object_ref, "ReplicaSetCreateError", text);
+                self.recorder
+                    .warning(object_ref, "ReplicaSetCreateError", text);
                 Err(e)
             }
         }

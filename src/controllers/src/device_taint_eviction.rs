@@ -160,8 +160,11 @@ impl DeviceTaintEvictionController {
     async fn evict(&self, pod: &Pod, now: Timestamp) -> Result<(), CallError> {
         let m = &pod.metadata;
         let pod_ref = ObjectRef::new(known::pods(), m);
-        self.recorder
-            .normal(pod_ref, "DeviceTaintManagerEviction", "Marking for deletion");
+        self.recorder.normal(
+            pod_ref,
+            "DeviceTaintManagerEviction",
+            "Marking for deletion",
+        );
         let patch = json!({"metadata": {"uid": m.uid}, "status": {"conditions": [{
             "type": "DisruptionTarget", "status": "True", "reason": "DeletionByDeviceTaintManager",
             "message": "Device Taint manager: deleting due to NoExecute taint", "lastTransitionTime": time_text(now),
@@ -169,7 +172,13 @@ impl DeviceTaintEvictionController {
         let pod_key = (m.namespace.as_str(), m.name.as_str());
         match self
             .client
-            .patch(known::pods(), pod_key, "status", PatchKind::Strategic, &patch)
+            .patch(
+                known::pods(),
+                pod_key,
+                "status",
+                PatchKind::Strategic,
+                &patch,
+            )
             .await
         {
             Err(e) if !e.is_not_found() => Err(e),

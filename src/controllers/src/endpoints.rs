@@ -84,7 +84,10 @@ pub fn subsets(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
 
 fn address(endpoint: &Endpoint) -> Value {
     let mut address = json!({"ip": endpoint.addresses.first(), "targetRef": endpoint.target_ref});
-    for (field, value) in [("hostname", &endpoint.hostname), ("nodeName", &endpoint.node_name)] {
+    for (field, value) in [
+        ("hostname", &endpoint.hostname),
+        ("nodeName", &endpoint.node_name),
+    ] {
         if let Some(text) = value {
             address[field] = text.as_str().into();
         }

@@ -94,7 +94,8 @@ impl EndpointSliceMirroringController {
                 "Skipped {} invalid IP addresses when mirroring to EndpointSlices",
                 mirrored.invalid
             );
-            self.recorder.warning(object_ref(), "InvalidIPAddress", text);
+            self.recorder
+                .warning(object_ref(), "InvalidIPAddress", text);
         }
         if mirrored.skipped > 0 {
             let text = format!(

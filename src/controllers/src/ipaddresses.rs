@@ -128,7 +128,8 @@ pub fn plan(ip: &str, service: Option<&Service>, object: Option<&IpAddress>) -> 
     });
     let is_deletable = !object.metadata.is_deleting();
     // An IPAddress of another owner can only conflict with a Service if it was created after the Service.
-    ((is_managed || service.is_some()) && !refers_to_service && is_deletable).then_some(Command::Delete)
+    ((is_managed || service.is_some()) && !refers_to_service && is_deletable)
+        .then_some(Command::Delete)
 }
 
 #[async_trait]

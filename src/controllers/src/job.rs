@@ -220,7 +220,8 @@ impl JobController {
         let job_ref = || ObjectRef::new(known::jobs(), &job.metadata);
         if tracking.suspension_changed {
             if job.spec.suspend {
-                self.recorder.normal(job_ref(), "Suspended", "Job suspended");
+                self.recorder
+                    .normal(job_ref(), "Suspended", "Job suspended");
             } else {
                 self.recorder.normal(job_ref(), "Resumed", "Job resumed");
             }
@@ -234,9 +235,11 @@ impl JobController {
                     .is_some_and(|wanted| succeeded > wanted)
                 {
                     let text = "Too many succeeded pods running after completion count reached";
-                    self.recorder.warning(job_ref(), "TooManySucceededPods", text);
+                    self.recorder
+                        .warning(job_ref(), "TooManySucceededPods", text);
                 }
-                self.recorder.normal(job_ref(), "Completed", "Job completed");
+                self.recorder
+                    .normal(job_ref(), "Completed", "Job completed");
             }
             Some(c) => self.recorder.warning(job_ref(), &c.reason, &*c.message),
             None => {}

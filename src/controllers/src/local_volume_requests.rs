@@ -43,7 +43,8 @@ impl DirectoryRequests {
         let others =
             names(annotations.get(DISCARD_REQUESTS)).filter(|name| !name.starts_with(prefix));
         let requested = self.discards.iter().map(String::as_str).take(REQUESTS_MAX);
-        let discards = Vec::from_iter(others.chain(requested).collect::<BTreeSet<&str>>()).join(",");
+        let discards =
+            Vec::from_iter(others.chain(requested).collect::<BTreeSet<&str>>()).join(",");
         let wanted = BTreeMap::from([
             (COPY_REQUESTS, local_volumes::annotation(&copies)),
             (

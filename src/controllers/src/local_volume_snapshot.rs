@@ -239,7 +239,11 @@ impl SnapshotController {
             volume: volume.as_deref(),
             classes: &caches.classes.list(),
             is_being_restored: m.is_deleting()
-                && caches.claims.in_namespace(&m.namespace).iter().any(restores_from_snapshot),
+                && caches
+                    .claims
+                    .in_namespace(&m.namespace)
+                    .iter()
+                    .any(restores_from_snapshot),
             now: self.clock.now(),
         };
         let (snapshots, contents) = (
@@ -249,14 +253,24 @@ impl SnapshotController {
         let object_ref = || ObjectRef::new(snapshots, m);
         match snapshot::plan(&input) {
             None => {}
-            Some(SnapshotStep::Wait(reason, text)) => self.recorder.normal(object_ref(), reason, text),
+            Some(SnapshotStep::Wait(reason, text)) => {
+                self.recorder.normal(object_ref(), reason, text)
+            }
             Some(SnapshotStep::Patch(patch)) => {
-                patch_if_unchanged(client, &caches.snapshots, snapshots, snapshot, "", patch).await?;
+                patch_if_unchanged(client, &caches.snapshots, snapshots, snapshot, "", patch)
+                    .await?;
             }
             Some(SnapshotStep::SetStatus(status)) => {
                 let patch = json!({ "status": status });
-                patch_if_unchanged(client, &caches.snapshots, snapshots, snapshot, "status", patch)
-                    .await?;
+                patch_if_unchanged(
+                    client,
+                    &caches.snapshots,
+                    snapshots,
+                    snapshot,
+                    "status",
+                    patch,
+                )
+                .await?;
                 if let Some(why) = status["error"]["message"].as_str() {
                     self.recorder
                         .warning(object_ref(), "SnapshotCreationFailed", why);
@@ -306,7 +320,12 @@ impl SnapshotController {
                 && !s.metadata.is_deleting()
                 && s.status.ready_to_use != Some(true)
         };
-        if !caches.snapshots.in_namespace(namespace).iter().any(is_pending) {
+        if !caches
+            .snapshots
+            .in_namespace(namespace)
+            .iter()
+            .any(is_pending)
+        {
             let patch = remove_finalizers(&claim.metadata, &[FINALIZER]);
             let r = known::persistentvolumeclaims();
             patch_if_unchanged(&self.client, &caches.claims, r, &*claim, "", patch).await?;
@@ -324,7 +343,13 @@ impl SnapshotController {
             let snapshot = caches.snapshots.get(&r.namespace, &r.name);
             let is_used =
                 snapshot.is_some_and(|s| content.is_bound_to(&s) && !s.metadata.is_deleting());
-            let size = |volume: &str| caches.volumes.get("", volume)?.capacity().map(Quantity::units);
+            let size = |volume: &str| {
+                caches
+                    .volumes
+                    .get("", volume)?
+                    .capacity()
+                    .map(Quantity::units)
+            };
             for step in content::plan(&content, is_used, results.as_ref(), size, self.clock.now()) {
                 let (subresource, patch) = match step {
                     ContentStep::Patch(patch) => ("", patch),
@@ -341,8 +366,15 @@ impl SnapshotController {
                     }
                 };
                 let r = VolumeSnapshotContent::resource();
-                patch_if_unchanged(&self.client, &caches.contents, r, &*content, subresource, patch)
-                    .await?;
+                patch_if_unchanged(
+                    &self.client,
+                    &caches.contents,
+                    r,
+                    &*content,
+                    subresource,
+                    patch,
+                )
+                .await?;
             }
         }
         match node {

@@ -164,7 +164,9 @@ impl VolumeBinder {
             }
         } else {
             let named_volume = self.volumes.get("", &claim.spec.volume_name);
-            let refusal = named_volume.as_ref().and_then(|v| named_volume_refusal(v, claim));
+            let refusal = named_volume
+                .as_ref()
+                .and_then(|v| named_volume_refusal(v, claim));
             if let Some((reason, text)) = &refusal {
                 self.event(claim, WARNING, reason, text);
             }

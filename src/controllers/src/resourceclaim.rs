@@ -247,7 +247,8 @@ impl ResourceClaimController {
             .client
             .create(known::resourceclaims(), &m.namespace, &claim)
             .await;
-        let created = created.inspect_err(|e| report_failure(format!("create ResourceClaim: {e}")))?;
+        let created =
+            created.inspect_err(|e| report_failure(format!("create ResourceClaim: {e}")))?;
         self.claims.observe_write(&created);
         Ok(Some(kontiki_api::object::name(&created).to_owned()))
     }

@@ -78,7 +78,12 @@ pub fn start(context: &ControllerContext) {
             Event::Deleted(_) => true,
         };
         if changed {
-            enqueue_quotas(&q, &quota_cache, known::pods(), &e.object().metadata.namespace);
+            enqueue_quotas(
+                &q,
+                &quota_cache,
+                known::pods(),
+                &e.object().metadata.namespace,
+            );
         }
     });
     let resources = monitored_resources();
@@ -134,7 +139,8 @@ fn follow(
     let (q, quota_cache) = (queue.clone(), quotas.clone());
     let usage_can_change = has_amounts(resource);
     metadata_informer(context, resource).add_event_handler(move |e| {
-        if matches!(e, Event::Deleted(_)) || usage_can_change && matches!(e, Event::Updated { .. }) {
+        if matches!(e, Event::Deleted(_)) || usage_can_change && matches!(e, Event::Updated { .. })
+        {
             enqueue_quotas(&q, &quota_cache, resource, &e.object().metadata().namespace);
         }
     });
@@ -206,9 +212,9 @@ impl Reconciler<Key> for ResourceQuotaController {
             });
             let patch = json!({"metadata": precondition(&quota.metadata), "status": status});
             let quota_key = (key.0.as_str(), key.1.as_str());
-            let written = self
-                .client
-                .patch(self.resource, quota_key, "status", PatchKind::Merge, &patch);
+            let written =
+                self.client
+                    .patch(self.resource, quota_key, "status", PatchKind::Merge, &patch);
             match written.await {
                 Err(e) if e.is_not_found() => return Ok(Action::AwaitChange),
                 result => drop(result?),

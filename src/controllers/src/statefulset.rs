@@ -281,7 +281,8 @@ impl StatefulSetController {
             }
             Some(e) => {
                 let text = format!("{verb} Pod {pod} in StatefulSet {set} failed error: {e}");
-                self.recorder.warning(set_ref, &format!("Failed{verb}"), text);
+                self.recorder
+                    .warning(set_ref, &format!("Failed{verb}"), text);
             }
         }
     }

@@ -130,7 +130,9 @@ pub fn plan(
     match seconds_left {
         None => Eviction::Never,
         Some(remaining) if remaining <= 0 => Eviction::Now,
-        Some(remaining) => Eviction::After(Duration::from_secs(u64::try_from(remaining).unwrap_or(0))),
+        Some(remaining) => {
+            Eviction::After(Duration::from_secs(u64::try_from(remaining).unwrap_or(0)))
+        }
     }
 }
 

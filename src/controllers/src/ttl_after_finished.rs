@@ -46,7 +46,8 @@ fn time_left(job: &Job, now: Timestamp) -> Option<Duration> {
     let finished = job.finished()?.last_transition_time.as_deref()?;
     let finished: Timestamp = finished.parse().ok()?;
     let seconds_left = ttl.saturating_sub(now.duration_since(finished).as_secs());
-    (!job.metadata.is_deleting()).then(|| Duration::from_secs(u64::try_from(seconds_left).unwrap_or(0)))
+    (!job.metadata.is_deleting())
+        .then(|| Duration::from_secs(u64::try_from(seconds_left).unwrap_or(0)))
 }
 
 #[async_trait]

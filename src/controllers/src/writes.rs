@@ -86,7 +86,13 @@ pub(crate) async fn merge_pod_status(
     let patch = json!({"metadata": precondition(pod), "status": status});
     let object_key = (pod.namespace.as_str(), pod.name.as_str());
     match client
-        .patch(known::pods(), object_key, "status", PatchKind::Strategic, &patch)
+        .patch(
+            known::pods(),
+            object_key,
+            "status",
+            PatchKind::Strategic,
+            &patch,
+        )
         .await
     {
         Err(e) if !e.is_not_found() => Err(e),

@@ -86,13 +86,15 @@ impl ClusterCache {
             .run(tasks, api, known::services(), everything.clone());
         self.slices
             .run(tasks, api, known::endpointslices(), everything.clone());
-        self.namespaces.run(tasks, api, known::namespaces(), everything);
+        self.namespaces
+            .run(tasks, api, known::namespaces(), everything);
         let settings_only = Selection {
             namespace: CONFIG_NAMESPACE.into(),
             field_selector: format!("metadata.name={CONFIG_NAME}"),
             ..Selection::default()
         };
-        self.config.run(tasks, api, known::configmaps(), settings_only);
+        self.config
+            .run(tasks, api, known::configmaps(), settings_only);
     }
 
     /// Waits until Services, EndpointSlices and Namespaces are synced.

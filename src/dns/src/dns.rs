@@ -71,7 +71,9 @@ impl Dns {
             cluster_domain: domain.clone(),
             forwarder: forwarder.clone(),
             host_resolvers: match config.upstreams {
-                unset if unset.is_empty() => HostResolvers::File(ResolvConf::new(config.resolv_conf)),
+                unset if unset.is_empty() => {
+                    HostResolvers::File(ResolvConf::new(config.resolv_conf))
+                }
                 list => HostResolvers::List(list),
             },
             own_addresses: addresses.clone(),
@@ -97,8 +99,14 @@ impl Dns {
         let server = Server::new(resolver, metrics, tasks.clone());
         for s in sockets {
             let listen_address = s.address;
-            tasks.spawn(format!("dns-tcp-{listen_address}"), server.clone().serve_tcp(s.tcp));
-            tasks.spawn(format!("dns-udp-{listen_address}"), server.clone().serve_udp(s.udp));
+            tasks.spawn(
+                format!("dns-tcp-{listen_address}"),
+                server.clone().serve_tcp(s.tcp),
+            );
+            tasks.spawn(
+                format!("dns-udp-{listen_address}"),
+                server.clone().serve_udp(s.udp),
+            );
         }
         tracing::info!(?addresses, domain = config.domain, "cluster DNS listens");
         Ok(Dns { addresses, cluster })

@@ -88,7 +88,10 @@ impl Resolver {
             LookupResult::NotInZone => {
                 let static_hit = self.static_answer(request, name);
                 let cached = || self.forwarder.cached(&question(request, name));
-                Some(message::forwarded_answer(request, &static_hit.or_else(cached)?))
+                Some(message::forwarded_answer(
+                    request,
+                    &static_hit.or_else(cached)?,
+                ))
             }
         }
     }

@@ -125,7 +125,10 @@ fn resolvers(
     }
     let read = |text: &String| {
         let with_dns_port = |ip: IpAddr| SocketAddr::new(ip, DNS_PORT);
-        let address = text.parse().ok().or_else(|| text.parse().ok().map(with_dns_port));
+        let address = text
+            .parse()
+            .ok()
+            .or_else(|| text.parse().ok().map(with_dns_port));
         let usable = address.filter(|a: &SocketAddr| a.port() > 0 && !a.ip().is_unspecified());
         usable.ok_or_else(|| SettingsError::Address {
             key,

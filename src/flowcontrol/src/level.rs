@@ -326,7 +326,8 @@ impl<R> Level<R> {
         if let Some(index) = request.queue {
             let queue = self.queues.get_mut(&index).expect("the queue has requests");
             let elapsed = now.saturating_sub(request.started.unwrap_or(now));
-            queue.next_start += f64::from(request.seats) * (elapsed.as_secs_f64() - EXPECTED_SECONDS);
+            queue.next_start +=
+                f64::from(request.seats) * (elapsed.as_secs_f64() - EXPECTED_SECONDS);
             queue.executing -= 1;
             queue.seats_in_use -= request.seats;
             self.remove_idle_queue(index);

@@ -124,7 +124,8 @@ impl<R> Scheduler<R> {
         let borrowable = self
             .spare_seats()
             .saturating_sub(free.min(level.limits.lendable));
-        held.saturating_add(borrowable).min(level.limits.upper.max(held))
+        held.saturating_add(borrowable)
+            .min(level.limits.upper.max(held))
     }
 
     /// Starts a request, or lets it wait in a queue of its flow. Requests for a level that was just removed go to `catch-all`.

@@ -58,7 +58,10 @@ async fn follow(client: &Client, node: &str, wanted: &mut watch::Receiver<Option
             let text = (!ports.is_empty()).then(|| ports.join(","));
             let patch = json!({"metadata": {"annotations": {PORTS_ANNOTATION: text}}});
             let (r, node_key) = (known::nodes(), ("", node));
-            match client.patch(r, node_key, "", PatchKind::Merge, &patch).await {
+            match client
+                .patch(r, node_key, "", PatchKind::Merge, &patch)
+                .await
+            {
                 Ok(_) => break,
                 // At startup, the kubelet may not have registered the Node yet.
                 Err(e) => {

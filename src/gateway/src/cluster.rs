@@ -214,7 +214,9 @@ impl PlanUpdater {
         roots
             .gateways
             .run(tasks, api, gateway_api::gateways(), select_all());
-        roots.classes.run(tasks, api, ingress_classes(), select_all());
+        roots
+            .classes
+            .run(tasks, api, ingress_classes(), select_all());
         roots.ingresses.run(tasks, api, ingresses(), select_all());
         tokio::join!(
             roots.classes.wait_for_sync(),
@@ -286,7 +288,12 @@ impl PlanUpdater {
         namespaces.run(tasks, &self.api, known::namespaces(), select_all());
         let grants = Informer::<ReferenceGrantView>::default();
         track(&grants, changes, |_| Some(Change::Gateways));
-        grants.run(tasks, &self.api, gateway_api::reference_grants(), select_all());
+        grants.run(
+            tasks,
+            &self.api,
+            gateway_api::reference_grants(),
+            select_all(),
+        );
         let tls_policies = Informer::<BackendTlsPolicyView>::default();
         track(&tls_policies, changes, |_| Some(Change::TlsPolicies));
         let resource = gateway_api::backend_tls_policies();
@@ -297,7 +304,12 @@ impl PlanUpdater {
                 let name = ObjectName::of(&e.object().metadata);
                 Some(Change::Route((kind, name)))
             });
-            informer.run(tasks, &self.api, gateway_api::route_resource(kind), select_all());
+            informer.run(
+                tasks,
+                &self.api,
+                gateway_api::route_resource(kind),
+                select_all(),
+            );
             (kind, informer)
         });
         tokio::join!(

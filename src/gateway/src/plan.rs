@@ -444,7 +444,10 @@ impl GatewayPlan {
         }
         let mut known_ports: BTreeSet<u16> = self.config.listeners.keys().copied().collect();
         known_ports.extend([self.options.http_port, self.options.https_port]);
-        for port in known_ports.into_iter().filter(|port| !ports.contains_key(port)) {
+        for port in known_ports
+            .into_iter()
+            .filter(|port| !ports.contains_key(port))
+        {
             let hostname = host.to_owned();
             self.config.hosts.remove(&HostKey { port, hostname });
         }

@@ -220,6 +220,7 @@ impl Proxy {
         self.shared.draining.cancel();
         let all_slots = u32::try_from(CONNECTIONS_MAX).expect("it is far smaller");
         // A timeout also completes the drain.
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.shared.slots.acquire_many(all_slots)).await;
+        let _ =
+            tokio::time::timeout(DRAIN_TIMEOUT, self.shared.slots.acquire_many(all_slots)).await;
     }
 }

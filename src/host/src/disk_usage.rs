@@ -80,7 +80,9 @@ pub fn disk_usage(root: &Path) -> io::Result<DiskUsage> {
         }
         levels.pop();
         let Some(parent) = levels.last() else { break };
-        let Ok(parent_dir) = open(&current, c"..") else { break };
+        let Ok(parent_dir) = open(&current, c"..") else {
+            break;
+        };
         if !fstat(&parent_dir).is_ok_and(|s| (s.st_dev, s.st_ino) == parent.identity) {
             break;
         }
@@ -89,7 +91,10 @@ pub fn disk_usage(root: &Path) -> io::Result<DiskUsage> {
     Ok(walk.usage)
 }
 
-fn open(parent: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> rustix::io::Result<OwnedFd> {
+fn open(
+    parent: impl std::os::fd::AsFd,
+    name: impl rustix::path::Arg,
+) -> rustix::io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     openat(parent, name, flags, Mode::empty())
 }

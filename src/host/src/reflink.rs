@@ -113,13 +113,7 @@ impl TreeCopy {
     }
 
     /// Creates a hard link if the inode was copied under another name. Returns whether it was.
-    fn link(
-        &mut self,
-        to: &OwnedFd,
-        name: &CStr,
-        stat: &Stat,
-        path: &Path,
-    ) -> Result<bool, Errno> {
+    fn link(&mut self, to: &OwnedFd, name: &CStr, stat: &Stat, path: &Path) -> Result<bool, Errno> {
         if let Some(first) = self.linked.get(&stat.st_ino) {
             fs::linkat(&self.root, first, to, name, AtFlags::empty())?;
             return Ok(true);

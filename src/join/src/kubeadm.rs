@@ -121,7 +121,9 @@ fn roles() -> Vec<BootstrapObject> {
         subject("Group", "system:nodes"),
     );
     let anonymous = subject("User", "system:anonymous");
-    let csr_role = |subresource: &str| format!("system:certificates.k8s.io:certificatesigningrequests:{subresource}");
+    let csr_role = |subresource: &str| {
+        format!("system:certificates.k8s.io:certificatesigningrequests:{subresource}")
+    };
     let get_config_map = |name: &str| {
         let mut rule = rule("", "configmaps", &["get"]);
         rule["resourceNames"] = json!([name]);

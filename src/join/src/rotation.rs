@@ -91,7 +91,9 @@ enum RotationStep {
 fn plan(current: Option<&Identity>, now: Timestamp) -> RotationStep {
     let due = current.and_then(|i| rotation::renew_at(&i.cert_pem).ok());
     match due.map(|due| Duration::try_from(due.duration_since(now)).unwrap_or_default()) {
-        Some(remaining) if !remaining.is_zero() => RotationStep::Wait(remaining.min(CHECK_INTERVAL_MAX)),
+        Some(remaining) if !remaining.is_zero() => {
+            RotationStep::Wait(remaining.min(CHECK_INTERVAL_MAX))
+        }
         _ => RotationStep::Renew,
     }
 }

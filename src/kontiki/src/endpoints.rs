@@ -88,7 +88,9 @@ impl Endpoints for KontikiEndpoints {
                     by = call.user,
                     "a master was removed"
                 );
-                Ok(EndpointResponse::json(&json!({"removed": to_json(removed)})))
+                Ok(EndpointResponse::json(
+                    &json!({"removed": to_json(removed)}),
+                ))
             }
             ("GET", ["snapshot"]) => match &self.snapshots {
                 Some(source) => {

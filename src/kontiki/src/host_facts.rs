@@ -41,7 +41,8 @@ impl HostFacts {
         networks.retain(|net| {
             let (ip, family) = (net.addr(), net.family());
             // The IPv6 address of a load balancer is assigned both to the link for Service addresses and to the node's own link.
-            let is_balancer = family == IpFamily::V6 && kontiki_addresses.iter().any(|(_, a)| a == net);
+            let is_balancer =
+                family == IpFamily::V6 && kontiki_addresses.iter().any(|(_, a)| a == net);
             !ip.is_loopback() && !family.link_local().contains(&ip) && !is_balancer
         });
         let address = |family: IpFamily| {
@@ -49,8 +50,8 @@ impl HostFacts {
                 .iter()
                 .map(IpNet::addr)
                 .filter(|a| a.family() == family);
-            let default_route_address =
-                default_route_source(family).filter(|source| candidates.clone().any(|a| a == *source));
+            let default_route_address = default_route_source(family)
+                .filter(|source| candidates.clone().any(|a| a == *source));
             default_route_address.or_else(|| candidates.next())
         };
         let addresses = IpFamily::ALL.into_iter().filter_map(address).collect();

@@ -209,7 +209,9 @@ async fn cached_config(error: anyhow::Error) -> Result<MachineConfig> {
     if !is_missing || state_disk::prepare(None).await.is_err() {
         return Err(error);
     }
-    let config = config_store::ConfigStore::default().current().ok_or(error)?;
+    let config = config_store::ConfigStore::default()
+        .current()
+        .ok_or(error)?;
     tracing::warn!("there is no machine config; using that of the last start");
     Ok(config)
 }
@@ -276,7 +278,11 @@ fn role(config: &MachineConfig) -> &'static str {
 }
 
 fn hostname(config: &MachineConfig, link_statuses: &LinkStatuses, mac: Mac) -> String {
-    let by_dhcp = || link_statuses.values().find_map(|link| link.hostname.clone());
+    let by_dhcp = || {
+        link_statuses
+            .values()
+            .find_map(|link| link.hostname.clone())
+    };
     let name = config.node.name.clone().or_else(by_dhcp);
     let name = name.unwrap_or_else(|| identity::default_hostname(mac));
     // The hostname from DHCP can be fully qualified.

@@ -125,7 +125,8 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     );
     let key_source = encrypted.clone();
     // The section of a snapshot that holds the cluster's keys and settings.
-    let section = move || ClusterSection::encode(&keys, &settings, key_source.newest_key().as_ref());
+    let section =
+        move || ClusterSection::encode(&keys, &settings, key_source.newest_key().as_ref());
     let snapshots = Arc::new(SnapshotSource::new(store.clone(), section));
     let endpoints = KontikiEndpoints {
         membership: store.clone(),

@@ -183,9 +183,11 @@ impl VirtualIp {
     async fn link(&self) -> Result<Link> {
         let links = &self.host.links;
         let addresses = links.addresses().await?;
-        let node_address = addresses.into_iter().find(|(_, a)| a.addr() == self.node_ip);
-        let (name, _) =
-            node_address.with_context(|| format!("no link has the node's address {}", self.node_ip))?;
+        let node_address = addresses
+            .into_iter()
+            .find(|(_, a)| a.addr() == self.node_ip);
+        let (name, _) = node_address
+            .with_context(|| format!("no link has the node's address {}", self.node_ip))?;
         let link = links.link(&name).await?;
         link.with_context(|| format!("the link {name} is gone"))
     }

@@ -79,10 +79,14 @@ fn huge_pages_rejection(pod: &Pod, active: &[&Pod], machine: &MachineInfo) -> Op
         let shortage = Shortage {
             resource: &name,
             requested,
-            used: active.iter().filter_map(request_of).fold(0, i64::saturating_add),
+            used: active
+                .iter()
+                .filter_map(request_of)
+                .fold(0, i64::saturating_add),
             capacity: machine.huge_pages.0.get(&page_bytes).copied().unwrap_or(0),
         };
-        (requested > 0 && requested > shortage.capacity - shortage.used).then(|| shortage.rejection())
+        (requested > 0 && requested > shortage.capacity - shortage.used)
+            .then(|| shortage.rejection())
     })
 }
 

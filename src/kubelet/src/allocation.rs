@@ -92,10 +92,14 @@ pub fn container_resize(
     let Some(old) = applied.containers.get(&container.name) else {
         return ContainerResize::None;
     };
-    let limit =
-        |container_level: &Resources, pod_level: Option<&Resources>, resource: &str| -> Option<Quantity> {
-            container_level.limit(resource).or_else(|| pod_level?.limit(resource))
-        };
+    let limit = |container_level: &Resources,
+                 pod_level: Option<&Resources>,
+                 resource: &str|
+     -> Option<Quantity> {
+        container_level
+            .limit(resource)
+            .or_else(|| pod_level?.limit(resource))
+    };
     let mut out = ContainerResize::None;
     for name in RESIZABLE_RESOURCES {
         let limits_differ = limit(&container.resources, pod.spec.resources.as_ref(), name)
@@ -306,7 +310,8 @@ impl Allocations {
     /// The applied resources of a pod.
     pub(crate) fn applied(&self, uid: &str) -> PodResources {
         let table = self.0.lock();
-        table.by_uid
+        table
+            .by_uid
             .get(uid)
             .map(|a| a.applied.clone())
             .unwrap_or_default()

@@ -171,7 +171,10 @@ impl DeviceManager {
         change: impl FnOnce(&mut DeviceResource),
     ) {
         let mut resources = self.resources.lock();
-        if let Some(resource) = resources.get_mut(name).filter(|_| !registration.is_cancelled()) {
+        if let Some(resource) = resources
+            .get_mut(name)
+            .filter(|_| !registration.is_cancelled())
+        {
             change(resource);
             self.changes.send_replace(());
         }

@@ -213,8 +213,8 @@ impl DraManager {
         if let Some(conflict) = all_claims().find_map(|other| conflict(claim, other)) {
             return Err(conflict);
         }
-        let current =
-            all_claims().find(|other| other.uid == claim.uid && other.is_prepared_since_kubelet_start);
+        let current = all_claims()
+            .find(|other| other.uid == claim.uid && other.is_prepared_since_kubelet_start);
         let current = current.and_then(|other| other.prepared.clone());
         let pod_claims = records.entry(pod_uid.to_owned()).or_default();
         pod_claims.retain(|other| other.uid != claim.uid);
@@ -264,7 +264,8 @@ impl DraManager {
     fn begin_unprepare(&self, pod_uid: &str, claim_uid: &str) -> bool {
         let mut records = self.records.lock();
         let pod_claims = records.get_mut(pod_uid).into_iter().flatten();
-        pod_claims.filter(|c| c.uid == claim_uid)
+        pod_claims
+            .filter(|c| c.uid == claim_uid)
             .for_each(|c| c.is_prepared_since_kubelet_start = false);
         let others = records.iter().filter(|(uid, _)| *uid != pod_uid);
         !others

@@ -289,37 +289,38 @@ fn referenced_value(
             .map(Some)
             .map_err(EnvError::Field);
     }
-    let key_value = |kind: &'static str, r: &KeyRef, data: Option<&crate::config_cache::ConfigData>| {
-        let optional = r.optional == Some(true);
-        match data {
-            None if optional => Ok(None),
-            None => Err(EnvError::Missing {
-                kind: if kind == "Secret" {
-                    "secret"
-                } else {
-                    "configmap"
-                },
-                name: r.name.clone(),
-            }),
-            Some(d) => match d.get(&r.key) {
-                Some(v) => Ok(Some(String::from_utf8_lossy(v).into_owned())),
+    let key_value =
+        |kind: &'static str, r: &KeyRef, data: Option<&crate::config_cache::ConfigData>| {
+            let optional = r.optional == Some(true);
+            match data {
                 None if optional => Ok(None),
-                None => {
-                    let (namespace, name, key) = (
-                        pod.metadata.namespace.clone(),
-                        r.name.clone(),
-                        r.key.clone(),
-                    );
-                    Err(EnvError::MissingKey {
-                        kind,
-                        namespace,
-                        name,
-                        key,
-                    })
-                }
-            },
-        }
-    };
+                None => Err(EnvError::Missing {
+                    kind: if kind == "Secret" {
+                        "secret"
+                    } else {
+                        "configmap"
+                    },
+                    name: r.name.clone(),
+                }),
+                Some(d) => match d.get(&r.key) {
+                    Some(v) => Ok(Some(String::from_utf8_lossy(v).into_owned())),
+                    None if optional => Ok(None),
+                    None => {
+                        let (namespace, name, key) = (
+                            pod.metadata.namespace.clone(),
+                            r.name.clone(),
+                            r.key.clone(),
+                        );
+                        Err(EnvError::MissingKey {
+                            kind,
+                            namespace,
+                            name,
+                            key,
+                        })
+                    }
+                },
+            }
+        };
     if let Some(r) = &source.config_map_key_ref {
         return key_value("ConfigMap", r, objects.config_map(&r.name));
     }

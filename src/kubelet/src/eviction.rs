@@ -260,10 +260,14 @@ impl EvictionManager {
         active: &[ActivePod],
         has_dedicated_image_fs: bool,
     ) -> Vec<String> {
-        let has_storage_limits = |active_pod: &&ActivePod| local_storage::has_storage_limits(&active_pod.pod);
+        let has_storage_limits =
+            |active_pod: &&ActivePod| local_storage::has_storage_limits(&active_pod.pod);
         let limited: Vec<&ActivePod> = active.iter().filter(has_storage_limits).collect();
-        self.next_measurements
-            .retain(|uid, _| limited.iter().any(|active_pod| active_pod.pod.metadata.uid == *uid));
+        self.next_measurements.retain(|uid, _| {
+            limited
+                .iter()
+                .any(|active_pod| active_pod.pod.metadata.uid == *uid)
+        });
         let mut evicted = Vec::new();
         for active_pod in limited {
             let uid = &active_pod.pod.metadata.uid;
@@ -291,7 +295,13 @@ impl EvictionManager {
                 .insert(uid.clone(), Instant::now() + pause);
             if let Some(Violation { signal, message }) = violation {
                 let is_disruption = false;
-                self.evict(&active_pod.pod, signal, message, GRACE_SECONDS_AT_ONCE, is_disruption);
+                self.evict(
+                    &active_pod.pod,
+                    signal,
+                    message,
+                    GRACE_SECONDS_AT_ONCE,
+                    is_disruption,
+                );
                 evicted.push(uid.clone());
             }
         }
@@ -322,7 +332,8 @@ impl EvictionManager {
             grace_seconds,
             is_disruption,
         };
-        self.workers.terminate(&pod.metadata.uid, status_reason, termination);
+        self.workers
+            .terminate(&pod.metadata.uid, status_reason, termination);
     }
 }
 

@@ -97,7 +97,10 @@ impl MachineInfo {
         let threshold = config
             .eviction
             .hard_threshold(Signal::MemoryAvailable, self.memory_bytes);
-        (self.memory_bytes - self.huge_pages.total_bytes() - config.reserved.memory_bytes - threshold)
+        (self.memory_bytes
+            - self.huge_pages.total_bytes()
+            - config.reserved.memory_bytes
+            - threshold)
             .max(0)
     }
 

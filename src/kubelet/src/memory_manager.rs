@@ -104,10 +104,12 @@ impl MemoryPool<'_> {
         let total =
             |mask: NumaMask| -> i64 { mask.nodes().filter_map(|n| self.allocatable.get(&n)).sum() };
         let satisfies = |mask: NumaMask| {
-            let bytes_in = |by_nodes: &BTreeMap<NumaMask, i64>| by_nodes.get(&mask).copied().unwrap_or(0);
+            let bytes_in =
+                |by_nodes: &BTreeMap<NumaMask, i64>| by_nodes.get(&mask).copied().unwrap_or(0);
             let mut groups = self.used_bytes.keys();
             groups.all(|g| *g == mask || !g.overlaps(mask))
-                && total(mask) - bytes_in(&self.used_bytes) + bytes_in(&self.reusable_bytes) >= bytes
+                && total(mask) - bytes_in(&self.used_bytes) + bytes_in(&self.reusable_bytes)
+                    >= bytes
         };
         let nodes = NumaMask::of(self.allocatable.keys().copied());
         hints(nodes, |mask| total(mask) >= bytes, satisfies)

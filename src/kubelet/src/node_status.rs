@@ -392,7 +392,11 @@ async fn report(
     kubelet_port: u16,
 ) -> Result<(), CallError> {
     let (config, nodes) = (&context.config, known::nodes());
-    let node = match context.client.get::<NodeView>(nodes, "", &config.node_name).await {
+    let node = match context
+        .client
+        .get::<NodeView>(nodes, "", &config.node_name)
+        .await
+    {
         Ok(n) => n,
         Err(e) if e.is_not_found() => {
             let taints: Vec<Value> = config
@@ -400,8 +404,11 @@ async fn report(
                 .iter()
                 .map(|(key, value, effect)| json!({"key": key, "value": value, "effect": effect}))
                 .collect();
-            let annotations: BTreeMap<&String, &String> =
-                config.node_annotations.iter().map(|(k, v)| (k, v)).collect();
+            let annotations: BTreeMap<&String, &String> = config
+                .node_annotations
+                .iter()
+                .map(|(k, v)| (k, v))
+                .collect();
             let mut object = json!({
                 "apiVersion": "v1",
                 "kind": "Node",
@@ -416,7 +423,10 @@ async fn report(
                 Err(e) if e.is_already_exists() => {}
                 Err(e) => return Err(e),
             }
-            context.client.get::<NodeView>(nodes, "", &config.node_name).await?
+            context
+                .client
+                .get::<NodeView>(nodes, "", &config.node_name)
+                .await?
         }
         Err(e) => return Err(e),
     };
@@ -453,7 +463,13 @@ async fn report(
     let patch = json!({"metadata": {"resourceVersion": resource_version}, "status": status});
     context
         .client
-        .patch(nodes, ("", &config.node_name), "status", PatchKind::Merge, &patch)
+        .patch(
+            nodes,
+            ("", &config.node_name),
+            "status",
+            PatchKind::Merge,
+            &patch,
+        )
         .await
         .map(drop)
 }

@@ -55,8 +55,10 @@ fn matches_rule(container: &Container, status: &ContainerStatus) -> bool {
 /// Whether the exit of a container begins the next round. The kubelet stops the sidecars of a completed pod, and those exits do not.
 fn ends_round(pod: &Pod, observed: &PodRuntimeStatus, status: &ContainerStatus) -> bool {
     spec_of(pod, status).is_some_and(|c| {
-        let exited_after_completion =
-            || completed_at(pod, observed, status.round).is_some_and(|at| Some(at) <= status.finished_at);
+        let exited_after_completion = || {
+            completed_at(pod, observed, status.round)
+                .is_some_and(|at| Some(at) <= status.finished_at)
+        };
         matches_rule(c, status) && !(c.is_sidecar() && exited_after_completion())
     })
 }

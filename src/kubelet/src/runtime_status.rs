@@ -286,7 +286,8 @@ async fn sandbox_ips(runtime: &Runtime, id: &str) -> Result<Vec<String>, Runtime
     let Some(addresses) = network else {
         return Ok(Vec::new());
     };
-    let ips = std::iter::once(addresses.ip).chain(addresses.additional_ips.into_iter().map(|a| a.ip));
+    let ips =
+        std::iter::once(addresses.ip).chain(addresses.additional_ips.into_iter().map(|a| a.ip));
     Ok(ips.filter(|ip| !ip.is_empty()).collect())
 }
 

@@ -61,7 +61,10 @@ pub fn namespaces(pod: &Pod) -> cri::NamespaceOption {
     }
 }
 
-fn profile(requested: Option<&SecurityProfile>, seccomp_dir: &Path) -> Option<cri::SecurityProfile> {
+fn profile(
+    requested: Option<&SecurityProfile>,
+    seccomp_dir: &Path,
+) -> Option<cri::SecurityProfile> {
     let requested = requested?;
     let (kind, localhost_ref) = match requested.kind.as_str() {
         "RuntimeDefault" => (
@@ -196,7 +199,8 @@ pub fn container(
         privileged: context.privileged == Some(true),
         namespace_options: Some(namespaces(pod)),
         selinux_options: selinux(
-            context.se_linux_options
+            context
+                .se_linux_options
                 .as_ref()
                 .or(pod_context.se_linux_options.as_ref()),
         ),

@@ -226,7 +226,8 @@ fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
             "Failed"
         };
     }
-    let all_started = !latest.is_empty() && existing.iter().filter(is_started).count() == latest.len();
+    let all_started =
+        !latest.is_empty() && existing.iter().filter(is_started).count() == latest.len();
     let was_running = input.pod.status.phase.as_deref() == Some("Running");
     if all_started || was_running {
         "Running"

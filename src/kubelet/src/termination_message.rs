@@ -24,7 +24,12 @@ pub fn read(
     known: &mut HashMap<String, String>,
     config: &Config,
 ) {
-    known.retain(|id, _| observed.containers.iter().any(|container| container.id == *id));
+    known.retain(|id, _| {
+        observed
+            .containers
+            .iter()
+            .any(|container| container.id == *id)
+    });
     for container in observed
         .containers
         .iter()
@@ -53,7 +58,10 @@ pub fn read(
             };
             text = end_of_log(&tail(&log, LOG_BYTES_MAX * 2));
         }
-        known.insert(container.id.clone(), String::from_utf8_lossy(&text).into_owned());
+        known.insert(
+            container.id.clone(),
+            String::from_utf8_lossy(&text).into_owned(),
+        );
     }
 }
 

@@ -571,8 +571,7 @@ fn ensure_tmpfs(
     fs::create_dir_all(dir).map_err(file_error("create", dir))?;
     // Devices are compared instead of listing mounts, because this runs at each refresh and the list grows with the number of pods.
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
-    let is_other_device =
-        matches!((device(dir), device(&dir.join(".."))), (Ok(device_id), Ok(parent)) if device_id != parent);
+    let is_other_device = matches!((device(dir), device(&dir.join(".."))), (Ok(device_id), Ok(parent)) if device_id != parent);
     if !is_other_device && !mounts.is_mounted(dir)? {
         mounts.tmpfs(dir, size_bytes, group)?;
     }

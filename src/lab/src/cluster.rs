@@ -51,7 +51,10 @@ impl ClusterAccess {
 }
 
 /// Wraps an error of an operation on the keys or certificates of the cluster.
-pub(crate) fn keys(operation: &str, source: impl std::error::Error + Send + Sync + 'static) -> Error {
+pub(crate) fn keys(
+    operation: &str,
+    source: impl std::error::Error + Send + Sync + 'static,
+) -> Error {
     Error::Keys {
         what: operation.to_owned(),
         source: Box::new(source),

@@ -40,9 +40,7 @@ pub(crate) async fn create(image: &Path, mib: u64) -> Result<(), Error> {
     // A small journal, lazy initialization, no blocks reserved for root.
     let options = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
     MKFS.run(
-        &[
-            "-q", "-F", "-m", "0", "-J", "size=16", "-E", options, &path,
-        ],
+        &["-q", "-F", "-m", "0", "-J", "size=16", "-E", options, &path],
         b"",
     )
     .await?;

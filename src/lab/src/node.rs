@@ -205,7 +205,8 @@ impl LabNode {
         }
         connected?;
         let mount_point = PathBuf::from(format!("/proc/{pid}/root{MOUNT_POINT}"));
-        let disk = MountedFilesystem::open(&mount_point).map_err(Error::file("open", &mount_point))?;
+        let disk =
+            MountedFilesystem::open(&mount_point).map_err(Error::file("open", &mount_point))?;
         disk.remove_filler(FILLER_FILE)
             .map_err(Error::file("empty", &mount_point))?;
         let line = format!("{CONNECTED_MESSAGE}\n");
@@ -229,7 +230,10 @@ impl LabNode {
             return Ok(());
         };
         let name = self.config.name.clone();
-        let killed = tokio::time::timeout(Duration::from_secs(KILL_TIMEOUT_SECONDS), running.init.wait());
+        let killed = tokio::time::timeout(
+            Duration::from_secs(KILL_TIMEOUT_SECONDS),
+            running.init.wait(),
+        );
         let result = match killed.await {
             Ok(_) => running
                 .disk
@@ -326,7 +330,8 @@ impl LabNode {
         };
         running.slow = None;
         if std::mem::take(&mut running.full) {
-            running.disk
+            running
+                .disk
                 .remove_filler(FILLER_FILE)
                 .map_err(Error::system(format!(
                     "remove the filler file from the disk of {name}"

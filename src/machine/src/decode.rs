@@ -105,10 +105,11 @@ impl PartialDocument {
 }
 
 fn descend<'a>(value: &'a mut Value, path: &[PathSegment]) -> Option<&'a mut Value> {
-    path.iter().try_fold(value, |current, segment| match segment {
-        PathSegment::Field(name) => current.get_mut(name),
-        PathSegment::Index(n) => current.get_mut(*n),
-    })
+    path.iter()
+        .try_fold(value, |current, segment| match segment {
+            PathSegment::Field(name) => current.get_mut(name),
+            PathSegment::Index(n) => current.get_mut(*n),
+        })
 }
 
 fn remove_from(value: &mut Value, segment: &PathSegment) -> Option<Value> {

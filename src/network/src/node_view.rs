@@ -117,7 +117,8 @@ impl NodeView {
 
     /// Whether this node and `other` are equal in all fields that the pod network uses.
     pub(crate) fn is_equivalent(&self, other: &NodeView) -> bool {
-        let (annotations, other_annotations) = (&self.metadata.annotations, &other.metadata.annotations);
+        let (annotations, other_annotations) =
+            (&self.metadata.annotations, &other.metadata.annotations);
         (&self.spec, &self.status) == (&other.spec, &other.status)
             && self.metadata.creation_timestamp == other.metadata.creation_timestamp
             && [MODE_ANNOTATION, MTU_ANNOTATION, WIREGUARD_KEY_ANNOTATION]

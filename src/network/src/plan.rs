@@ -160,7 +160,10 @@ fn exclude_conflicts<'a>(
     for node in by_age {
         let range = node.pod_cidr;
         if !cluster.contains(&range) {
-            excluded.insert(node.name.clone(), ExclusionReason::Outside { range, cluster });
+            excluded.insert(
+                node.name.clone(),
+                ExclusionReason::Outside { range, cluster },
+            );
             continue;
         }
         // A renamed machine has two Nodes with the same key and address, which are one peer.
@@ -215,7 +218,9 @@ pub(crate) fn plan(
         encrypted_nodes: BTreeSet::new(),
         excluded,
     };
-    network_plan.routing.add_route(unreachable_route(local.cluster_cidr));
+    network_plan
+        .routing
+        .add_route(unreachable_route(local.cluster_cidr));
     if local.mode != NetworkMode::HostGw {
         network_plan.routing.rules.push(RoutingRule {
             priority: RULE_PRIORITY,
@@ -224,7 +229,11 @@ pub(crate) fn plan(
         });
     }
     // A newer Node with the address of an older one has replaced it, so WireGuard has to assign that address to the newer one.
-    for other in nodes.into_iter().rev().filter(|other| other.name != local.name) {
+    for other in nodes
+        .into_iter()
+        .rev()
+        .filter(|other| other.name != local.name)
+    {
         if let Err(reason) = network_plan.connect(local, node_ip, other) {
             network_plan.excluded.insert(other.name.clone(), reason);
         }

@@ -227,7 +227,8 @@ impl Reconciler {
         let (mut underlays, mtu_bytes) = find_underlays(&config, &*self.host.links).await?;
         underlays.retain(|u| pod_cidr.has(u.address.family()));
         let mut plans = Vec::new();
-        for ((family, range), underlay) in config.families.into_iter().zip(pod_cidr).zip(&underlays) {
+        for ((family, range), underlay) in config.families.into_iter().zip(pod_cidr).zip(&underlays)
+        {
             plans.push((
                 family,
                 range,
@@ -245,8 +246,14 @@ impl Reconciler {
         let tunnel = vxlan
             .map(Tunnel::Vxlan)
             .or(wireguard.map(Tunnel::WireGuard));
-        let public_key =
-            links::set_up(&self.host, &config.bridge, tunnel.as_ref(), pod_cidr, &underlays).await?;
+        let public_key = links::set_up(
+            &self.host,
+            &config.bridge,
+            tunnel.as_ref(),
+            pod_cidr,
+            &underlays,
+        )
+        .await?;
         let (mut routing, mut excluded) = (RoutingState::default(), ExcludedNodes::new());
         for family in config.families {
             routing.add_route(plan::unreachable_route(family.cluster_cidr));

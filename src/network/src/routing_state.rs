@@ -96,7 +96,8 @@ impl RoutingState {
             ..RoutingState::default()
         };
         for family in families {
-            state.neighbours
+            state
+                .neighbours
                 .extend(host.vxlans.neighbours(VXLAN_LINK, family).await?);
             for r in host.links.routes(family).await? {
                 if r.protocol == PROTOCOL {

@@ -61,7 +61,8 @@ impl Policy {
             types => types.iter().any(|t| t == name),
         };
         let rules = |views: &[RuleView]| {
-            views.iter()
+            views
+                .iter()
                 .map(|r| Rule::new(family, namespace, r))
                 .collect()
         };
@@ -273,7 +274,9 @@ impl MergedRules {
     pub(crate) fn add_nodes(&mut self, nodes: &BTreeMap<String, NodeAddresses>) {
         for peers in self.0.values_mut().flatten() {
             let is_in_block = |address: &IpAddr| peers.blocks.contains(ip::number(*address));
-            let in_blocks = nodes.values().filter(|n| n.addresses.iter().any(is_in_block));
+            let in_blocks = nodes
+                .values()
+                .filter(|n| n.addresses.iter().any(is_in_block));
             let in_network = in_blocks.map(|n| ip::number(n.in_pod_network));
             let numbers: Ranges = in_network.map(|n| (n, n)).collect();
             peers.blocks.extend(&numbers);

@@ -74,7 +74,9 @@ fn correct(offset: Offset, server: &str) {
         _ => return,
     };
     let since_epoch = corrected.and_then(|t| t.duration_since(UNIX_EPOCH).ok());
-    let Some(since_epoch) = since_epoch else { return };
+    let Some(since_epoch) = since_epoch else {
+        return;
+    };
     let time = Timespec {
         tv_sec: since_epoch.as_secs().try_into().unwrap_or(i64::MAX),
         tv_nsec: since_epoch.subsec_nanos().into(),

@@ -193,7 +193,9 @@ async fn mount_disk(wanted: Option<&str>, root: &Path) -> Result<(), StateDiskEr
         device: device.clone(),
         source: e.into(),
     })?;
-    if let DiskContent::Ext4 { size_bytes: file_system_bytes } = content
+    if let DiskContent::Ext4 {
+        size_bytes: file_system_bytes,
+    } = content
         && file_system_bytes + (SIZE_BYTES_MIN >> 4) < size_bytes
     {
         tracing::info!(disk = %path, "the state disk has grown: extending its file system");

@@ -112,7 +112,11 @@ impl Ca {
     }
 
     /// The certificate without subject and key.
-    fn template(&self, policy: &SigningPolicy, ca_not_after: Timestamp) -> Result<CertificateParams, Error> {
+    fn template(
+        &self,
+        policy: &SigningPolicy,
+        ca_not_after: Timestamp,
+    ) -> Result<CertificateParams, Error> {
         let mut serial = [0; SERIAL_BYTES];
         SystemRandom::new()
             .fill(&mut serial)

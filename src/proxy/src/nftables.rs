@@ -361,8 +361,12 @@ fn change_affinity(old: &AffinityRules, new: &AffinityRules, update: &mut TableU
         chains: new.chains.clone(),
         sets: new.sets.clone(),
     };
-    changed_rules.chains.retain(|name, rules| changed(name, rules));
-    changed_rules.sets.retain(|name, _| !old.sets.contains_key(name));
+    changed_rules
+        .chains
+        .retain(|name, rules| changed(name, rules));
+    changed_rules
+        .sets
+        .retain(|name, _| !old.sets.contains_key(name));
     for name in changed_rules
         .chains
         .keys()

@@ -135,8 +135,11 @@ impl Proxier {
                     .map(|s| plan::service(s, &slices, topology))
                     .unwrap_or_default();
                 health_checks.extend(planned.health_check);
-                family_state.load_balancer_ips.set_service(name, planned.announced_ips);
-                family_state.plan
+                family_state
+                    .load_balancer_ips
+                    .set_service(name, planned.announced_ips);
+                family_state
+                    .plan
                     .set(name, planned.created_seconds, planned.routes, changes);
             }
             // The families share the port, and a pod is an endpoint in both.

@@ -110,7 +110,11 @@ impl Client {
         ns: &str,
         name: &str,
     ) -> Result<T, CallError> {
-        read(&self.call(Verb::Get, resource, ns, name, "", Bytes::new()).await?)
+        read(
+            &self
+                .call(Verb::Get, resource, ns, name, "", Bytes::new())
+                .await?,
+        )
     }
 
     /// Reads all objects, page by page. Objects that cannot be decoded are logged and left out.
@@ -126,7 +130,11 @@ impl Client {
         let mut out = Vec::new();
         loop {
             let page = self.api.list(resource, params.clone()).await?;
-            out.extend(page.items.iter().filter_map(|item| decode(resource, item).ok()));
+            out.extend(
+                page.items
+                    .iter()
+                    .filter_map(|item| decode(resource, item).ok()),
+            );
             if page.continue_token.is_empty() {
                 return Ok(out);
             }
@@ -164,7 +172,14 @@ impl Client {
     ) -> Result<Value, CallError> {
         read(
             &self
-                .call(Verb::Create, resource, ns, name, subresource, write(object)?)
+                .call(
+                    Verb::Create,
+                    resource,
+                    ns,
+                    name,
+                    subresource,
+                    write(object)?,
+                )
                 .await?,
         )
     }
@@ -182,7 +197,14 @@ impl Client {
     ) -> Result<Value, CallError> {
         read(
             &self
-                .call(Verb::Update, resource, ns, name, subresource, write(object)?)
+                .call(
+                    Verb::Update,
+                    resource,
+                    ns,
+                    name,
+                    subresource,
+                    write(object)?,
+                )
                 .await?,
         )
     }
@@ -201,7 +223,14 @@ impl Client {
     ) -> Result<Value, CallError> {
         read(
             &self
-                .call(Verb::Patch(kind), resource, ns, name, subresource, write(patch)?)
+                .call(
+                    Verb::Patch(kind),
+                    resource,
+                    ns,
+                    name,
+                    subresource,
+                    write(patch)?,
+                )
                 .await?,
         )
     }

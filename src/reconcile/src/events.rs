@@ -297,13 +297,18 @@ impl EventWrite {
         if let Some((name, count)) = &self.existing {
             let patch = json!({"count": count + 1, "lastTimestamp": self.object["lastTimestamp"]});
             let key = (self.namespace.as_str(), name.as_str());
-            match client.patch(resource, key, "", PatchKind::Merge, &patch).await {
+            match client
+                .patch(resource, key, "", PatchKind::Merge, &patch)
+                .await
+            {
                 // The Event has expired.
                 Err(e) if e.is_not_found() => {}
                 result => return result.map(|_| (name.clone(), count + 1)),
             }
         }
-        client.create(resource, &self.namespace, &self.object).await?;
+        client
+            .create(resource, &self.namespace, &self.object)
+            .await?;
         Ok((self.name.clone(), 1))
     }
 }

@@ -141,9 +141,11 @@ impl FakeApi {
         state.stamp_new(resource, &mut object, &*self.clock, old.as_ref());
         state.store(resource, key, old, Some(object.clone()));
         self.revision.send_replace(state.revision);
-        let stored = state
-            .objects
-            .get(&key_of(resource, read::namespace(&object), read::name(&object)));
+        let stored = state.objects.get(&key_of(
+            resource,
+            read::namespace(&object),
+            read::name(&object),
+        ));
         stored.cloned().expect("it was just stored")
     }
 
@@ -193,7 +195,11 @@ impl FakeApi {
             }
         });
         if waited.await.is_err() {
-            let objects: Vec<String> = self.objects(resource).iter().map(Value::to_string).collect();
+            let objects: Vec<String> = self
+                .objects(resource)
+                .iter()
+                .map(Value::to_string)
+                .collect();
             panic!(
                 "{} never {description}; there are:\n{}",
                 resource.plural,
@@ -209,7 +215,9 @@ impl FakeApi {
             return Err(e);
         }
         state.check_served(request.resource)?;
-        let response = state.call(request, &*self.clock).map_err(CallError::Refused);
+        let response = state
+            .call(request, &*self.clock)
+            .map_err(CallError::Refused);
         self.revision.send_replace(state.revision);
         response
     }
@@ -257,7 +265,8 @@ impl FakeState {
         let body: Value = if request.body.is_empty() {
             Value::Null
         } else {
-            serde_json::from_slice(&request.body).map_err(|e| ApiError::bad_request(e.to_string()))?
+            serde_json::from_slice(&request.body)
+                .map_err(|e| ApiError::bad_request(e.to_string()))?
         };
         if request.verb == Verb::Create && request.subresource.is_empty() {
             return self.create(resource, &request.namespace, body, clock);
@@ -289,7 +298,12 @@ impl FakeState {
             return Ok(old);
         }
         let is_removed = object::is_ready_for_removal(resource, &changed);
-        self.store(resource, key.clone(), Some(old), (!is_removed).then(|| changed.clone()));
+        self.store(
+            resource,
+            key.clone(),
+            Some(old),
+            (!is_removed).then(|| changed.clone()),
+        );
         Ok(self.objects.get(&key).cloned().unwrap_or(changed))
     }
 
@@ -350,7 +364,9 @@ impl FakeState {
         );
         keep("creationTimestamp", now.into());
         keep("generation", 1.into());
-        if (resource.group, resource.plural) == ("", "namespaces") && object["spec"]["finalizers"].is_null() {
+        if (resource.group, resource.plural) == ("", "namespaces")
+            && object["spec"]["finalizers"].is_null()
+        {
             object["spec"]["finalizers"] = serde_json::json!(["kubernetes"]);
             object["status"]["phase"] = "Active".into();
         }
@@ -372,7 +388,12 @@ impl FakeState {
         let marked = object::mark_deleted(resource, &old, options, clock.now());
         let is_removed = object::is_ready_for_removal(resource, &marked);
         if is_removed || marked != old {
-            self.store(resource, key.clone(), Some(old), (!is_removed).then(|| marked.clone()));
+            self.store(
+                resource,
+                key.clone(),
+                Some(old),
+                (!is_removed).then(|| marked.clone()),
+            );
         }
         Ok(self.objects.get(key).cloned().unwrap_or(marked))
     }
@@ -437,8 +458,16 @@ impl Api for FakeApi {
         self.execute(&request).map(|v| Bytes::from(v.to_string()))
     }
 
-    async fn list(&self, resource: &'static Resource, params: ListParams) -> Result<ListPage, CallError> {
-        let filter = Filter::new(&params.namespace, &params.label_selector, &params.field_selector)?;
+    async fn list(
+        &self,
+        resource: &'static Resource,
+        params: ListParams,
+    ) -> Result<ListPage, CallError> {
+        let filter = Filter::new(
+            &params.namespace,
+            &params.label_selector,
+            &params.field_selector,
+        )?;
         let state = self.state.lock();
         state.check_served(resource)?;
         let start: usize = if params.continue_token.is_empty() {
@@ -474,9 +503,17 @@ impl Api for FakeApi {
         })
     }
 
-    async fn watch(&self, resource: &'static Resource, params: WatchParams) -> Result<WatchStream, CallError> {
+    async fn watch(
+        &self,
+        resource: &'static Resource,
+        params: WatchParams,
+    ) -> Result<WatchStream, CallError> {
         self.state.lock().check_served(resource)?;
-        let filter = Filter::new(&params.namespace, &params.label_selector, &params.field_selector)?;
+        let filter = Filter::new(
+            &params.namespace,
+            &params.label_selector,
+            &params.field_selector,
+        )?;
         let after: u64 = params.resource_version.parse().map_err(|_| {
             CallError::Refused(ApiError::new(
                 Reason::BadRequest,
@@ -489,7 +526,13 @@ impl Api for FakeApi {
         );
         // A bookmark that was requested between a list and this watch is sent, too.
         let answered_requests = 0;
-        let start = (self.state.clone(), receivers, filter, after, answered_requests);
+        let start = (
+            self.state.clone(),
+            receivers,
+            filter,
+            after,
+            answered_requests,
+        );
         let batches = stream::unfold(Some(start), move |position| async move {
             let (state, (mut changes, mut bookmark_requests), filter, after, answered) = position?;
             loop {

@@ -327,7 +327,8 @@ impl<V: View> Informer<V> {
         let (metadata, revision) = (view.metadata(), revision_of(view.metadata()));
         let key = (metadata.namespace.clone(), metadata.name.clone());
         let current = self.get(&metadata.namespace, &metadata.name);
-        let is_cached = current.is_some_and(|o| revision > 0 && revision_of(o.metadata()) == revision);
+        let is_cached =
+            current.is_some_and(|o| revision > 0 && revision_of(o.metadata()) == revision);
         if !self.is_outdated(&key, revision) && !is_cached {
             self.insert_locked(view);
         }

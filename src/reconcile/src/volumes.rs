@@ -258,7 +258,9 @@ impl PersistentVolume {
     /// Whether the volume's size, VolumeAttributesClass, volume mode and access modes satisfy a claim.
     pub fn satisfies_claim(&self, claim: &PersistentVolumeClaim) -> bool {
         const FILESYSTEM: &str = "Filesystem";
-        let is_filesystem = |is_filesystem: &Option<String>| is_filesystem.as_deref().unwrap_or(FILESYSTEM) == FILESYSTEM;
+        let is_filesystem = |is_filesystem: &Option<String>| {
+            is_filesystem.as_deref().unwrap_or(FILESYSTEM) == FILESYSTEM
+        };
         let (have, want) = (&self.spec, &claim.spec);
         let mut access_modes = want.access_modes.iter();
         self.capacity() >= claim.request()

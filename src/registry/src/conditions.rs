@@ -62,7 +62,9 @@ fn reason_errors(reason: &str) -> Vec<String> {
     let is_word_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let is_valid = reason.starts_with(|c: char| c.is_ascii_alphabetic())
         && reason.ends_with(is_word_char)
-        && reason.chars().all(|c| is_word_char(c) || c == ',' || c == ':');
+        && reason
+            .chars()
+            .all(|c| is_word_char(c) || c == ',' || c == ':');
     if is_valid {
         return Vec::new();
     }

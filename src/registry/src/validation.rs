@@ -24,7 +24,11 @@ pub(crate) fn not_supported(path: &Path, value: impl Into<Value>, supported: &[&
 }
 
 /// An `Invalid` error with the value as upstream prints its Go type.
-pub(crate) fn invalid_formatted(path: &Path, value_text: String, detail: impl Into<String>) -> Error {
+pub(crate) fn invalid_formatted(
+    path: &Path,
+    value_text: String,
+    detail: impl Into<String>,
+) -> Error {
     Error {
         kind: ErrorKind::Invalid,
         field: path.as_str().to_owned(),
@@ -78,7 +82,7 @@ pub(crate) fn port_name_errors(name: &str) -> Vec<String> {
     if bytes.is_empty()
         || !bytes
             .iter()
-            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || *c == bytes'-')
+            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || *c == b'-')
     {
         errors.push("must contain only alphanumeric characters (a-z, 0-9), and hyphens (-)".into());
     }

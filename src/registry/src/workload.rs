@@ -64,7 +64,11 @@ pub(crate) fn validate_selector(
         .map_err(|e| e.to_string())
         .and_then(|selector| selector.to_selector());
     if parsed.is_err() {
-        errors.push(Error::invalid(&path, selector.clone(), "invalid label selector"));
+        errors.push(Error::invalid(
+            &path,
+            selector.clone(),
+            "invalid label selector",
+        ));
     }
     parsed.ok()
 }

@@ -279,7 +279,9 @@ fn change_plugins(
             profile.filters.retain(|p| !is_wildcard && p.name() != name);
         }
         if is_score {
-            profile.scores.retain(|(p, _)| !is_wildcard && p.name() != name);
+            profile
+                .scores
+                .retain(|(p, _)| !is_wildcard && p.name() != name);
         }
         if changes_preemption && (is_wildcard || name == DEFAULT_PREEMPTION) {
             profile.has_preemption = false;

@@ -331,7 +331,10 @@ fn request(
     if let Some(q) = amount("memory") {
         total.memory_bytes = q.units().saturating_add(overhead.memory_bytes);
     }
-    for name in pod_level.keys().filter(|name| name.starts_with("hugepages-")) {
+    for name in pod_level
+        .keys()
+        .filter(|name| name.starts_with("hugepages-"))
+    {
         let bytes = amount(name).map_or(0, Quantity::units);
         let overhead_bytes = overhead.extended.get(name).copied().unwrap_or(0);
         total
@@ -423,7 +426,8 @@ impl From<RawPod> for Pod {
                 && c["status"] == "True"
                 && c["reason"] == PREEMPTION_REASON
         };
-        let is_preempted = metadata.is_deleting() && raw.status.conditions.iter().any(is_preemption);
+        let is_preempted =
+            metadata.is_deleting() && raw.status.conditions.iter().any(is_preemption);
         Pod {
             metadata,
             spec,

@@ -165,7 +165,10 @@ impl SchedulingLoop {
                 let complete = async {
                     match scheduled {
                         Ok(node) => this.bind(&pod, &node, started).await,
-                        Err(failure) => this.handle_scheduling_failure(&pod, &failure, started).await,
+                        Err(failure) => {
+                            this.handle_scheduling_failure(&pod, &failure, started)
+                                .await
+                        }
                     }
                 };
                 tokio::select! {
@@ -297,7 +300,8 @@ impl SchedulingLoop {
         if state.queue.contains(uid)
             && let Some(released) = state.cache.unassign(uid)
         {
-            state.queue
+            state
+                .queue
                 .retry_on_event(ClusterEvent::PodRemoved(released), now);
         }
         for claim in &pod.spec.pvcs {

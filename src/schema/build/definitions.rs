@@ -12,7 +12,8 @@ const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 pub(crate) fn collect(facts: &Facts) -> BTreeMap<String, Value> {
     let mut generator = schemars::SchemaGenerator::default();
     crate::roots::register(&mut generator);
-    let mut definitions: BTreeMap<String, Value> = generator.take_definitions(false).into_iter().collect();
+    let mut definitions: BTreeMap<String, Value> =
+        generator.take_definitions(false).into_iter().collect();
     definitions.insert(
         format!("{META}.WatchEvent"),
         json!({

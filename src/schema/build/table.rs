@@ -93,14 +93,24 @@ impl Writer<'_> {
         required_index: Option<usize>,
         out: &mut String,
     ) {
-        let (go, list) = (self.facts.go(name, property_name), self.facts.list(name, property_name));
+        let (go, list) = (
+            self.facts.go(name, property_name),
+            self.facts.list(name, property_name),
+        );
         let shape = self.shape(schema);
         let default = match go.default.as_str() {
             "" => predicted_default(shape, property_name, required_index.is_some()).to_owned(),
             "none" => String::new(),
             given => given.to_owned(),
         };
-        let (omit, empty) = omission(shape, required_index.is_some(), &default, &go, name, property_name);
+        let (omit, empty) = omission(
+            shape,
+            required_index.is_some(),
+            &default,
+            &go,
+            name,
+            property_name,
+        );
         let mut flags = String::from(omit);
         if let Some(n) = required_index {
             write!(flags, "r{n}").expect("writing to a string succeeds");

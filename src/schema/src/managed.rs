@@ -117,7 +117,11 @@ impl WriteContext<'_> {
     }
 
     /// The changes of the write in this manager's API version. `written` holds the changes in the version of the write.
-    fn changes_for<'s>(&'s self, owner: &Manager, written: &'s VersionChanges) -> &'s VersionChanges {
+    fn changes_for<'s>(
+        &'s self,
+        owner: &Manager,
+        written: &'s VersionChanges,
+    ) -> &'s VersionChanges {
         let mut versions = self.versions.iter();
         let in_owner_version = versions.find(|v| v.api_version == owner.api_version);
         in_owner_version.unwrap_or(written)
@@ -243,7 +247,10 @@ pub fn on_write(schema: &Schema, old: Option<&Value>, new: &mut Value, ctx: &Wri
         }
         owners.retain(|o| !o.fields.is_empty());
         if !written.changed.is_empty() {
-            managers::add(&mut owners, ctx.as_manager(Operation::Update, written.changed));
+            managers::add(
+                &mut owners,
+                ctx.as_manager(Operation::Update, written.changed),
+            );
         }
         managers::cap(&mut owners);
     }
@@ -302,7 +309,8 @@ pub fn keep_times_if_unchanged(old: &Value, new: &mut Value) {
             let len_without_time = |m: &'_ serde_json::Map<String, Value>| {
                 m.len() - usize::from(m.contains_key("time"))
             };
-            len_without_time(a) == len_without_time(b) && a.iter().all(|(k, v)| k == "time" || b.get(k) == Some(v))
+            len_without_time(a) == len_without_time(b)
+                && a.iter().all(|(k, v)| k == "time" || b.get(k) == Some(v))
         }
         _ => a == b,
     };

@@ -128,7 +128,9 @@ impl Extents {
         let mut upto = None;
         for extent in &self.list {
             let leaves_entries = |kept: u64| extent.last.index + kept <= retention.applied;
-            let by_size = is_too_big && bytes_left > retention.bytes_kept && leaves_entries(LOG_ENTRIES_KEPT_MIN);
+            let by_size = is_too_big
+                && bytes_left > retention.bytes_kept
+                && leaves_entries(LOG_ENTRIES_KEPT_MIN);
             let by_age = leaves_entries(LOG_ENTRIES_KEPT)
                 && extent.last.index <= retention.confirmed
                 && now.saturating_duration_since(extent.last_appended) >= LOG_AGE_KEPT;

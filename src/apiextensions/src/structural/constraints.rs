@@ -41,7 +41,9 @@ impl Constraints {
         let count = value.as_u64();
         let nodes = || {
             let items = value.as_array().into_iter().flatten();
-            items.map(|value| StructuralNode::parse(value, depth + 1)).collect()
+            items
+                .map(|value| StructuralNode::parse(value, depth + 1))
+                .collect()
         };
         match key {
             "maximum" => self.maximum = value.as_f64(),

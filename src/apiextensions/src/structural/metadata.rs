@@ -41,7 +41,8 @@ pub(super) fn repair(metadata: &mut Value) -> Vec<String> {
     let mut unknown = Vec::new();
     for (name, value) in std::mem::take(map) {
         let mut single_field = Value::Object(Map::from_iter([(name, value)]));
-        if let (Ok(paths), Value::Object(single_field)) = (coerce(&mut single_field), single_field) {
+        if let (Ok(paths), Value::Object(single_field)) = (coerce(&mut single_field), single_field)
+        {
             unknown.extend(paths);
             map.extend(single_field);
         }

@@ -133,7 +133,9 @@ impl StructuralNode {
                 "additionalProperties" if v.is_object() => {
                     node.additional = AdditionalProperties::Schema(Box::new(subschema(v)));
                 }
-                "additionalProperties" if is_true() => node.additional = AdditionalProperties::Allowed,
+                "additionalProperties" if is_true() => {
+                    node.additional = AdditionalProperties::Allowed
+                }
                 "items" if v.is_object() => node.items = Some(Box::new(subschema(v))),
                 "default" if !v.is_null() => {
                     node.default = Some(Box::new(DefaultValue {

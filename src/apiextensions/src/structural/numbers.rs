@@ -64,7 +64,8 @@ pub(super) fn is_integer(f: f64) -> bool {
     let truncated = f.trunc();
     let difference = (f - truncated).abs();
     f.abs() <= INTEGER_MAX
-        && (difference == 0.0 || (truncated != 0.0 && difference / (f.abs() + truncated.abs()) < ERROR_MAX))
+        && (difference == 0.0
+            || (truncated != 0.0 && difference / (f.abs() + truncated.abs()) < ERROR_MAX))
 }
 
 #[cfg(test)]

@@ -114,7 +114,9 @@ impl Pruning {
     ) -> Result<(), String> {
         let preserves_unknown = preserves_unknown || node.preserve_unknown;
         match value {
-            Value::Object(map) => self.object(node, map, Some(value_path), preserves_unknown, false),
+            Value::Object(map) => {
+                self.object(node, map, Some(value_path), preserves_unknown, false)
+            }
             Value::Array(items) => {
                 for (i, item) in items.iter_mut().enumerate() {
                     let step = Step::Index(i);

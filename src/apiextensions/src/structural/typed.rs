@@ -64,8 +64,9 @@ fn owned(text: &str) -> Cow<'static, str> {
 fn convert(node: &StructuralNode, preserves_unknown: bool) -> Schema {
     let constraints = node.constraints.as_deref();
     let format = constraints.and_then(|c| c.format.as_ref()).map(|(_, f)| *f);
-    let subschema =
-        |node: &StructuralNode| SchemaRef::from(convert(node, preserves_unknown || node.preserve_unknown));
+    let subschema = |node: &StructuralNode| {
+        SchemaRef::from(convert(node, preserves_unknown || node.preserve_unknown))
+    };
     let additional = match &node.additional {
         AdditionalProperties::Schema(node) => Some(subschema(node)),
         _ => None,

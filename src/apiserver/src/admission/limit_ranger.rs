@@ -93,7 +93,10 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
                     let added = complete(container, side, defaults);
                     if !added.is_empty() {
                         let name = text(container, &["name"]);
-                        notes.push(format!("{} {word} for {container_kind} {name}", added.join(", ")));
+                        notes.push(format!(
+                            "{} {word} for {container_kind} {name}",
+                            added.join(", ")
+                        ));
                     }
                 }
             }

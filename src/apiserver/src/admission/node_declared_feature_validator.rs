@@ -84,7 +84,8 @@ fn required_features(new: &Value, old: &Value) -> Vec<&'static str> {
         (resizes_pod, POD_LEVEL_RESIZE),
         (resizes_init, INIT_CONTAINER_RESIZE),
     ];
-    features.into_iter()
+    features
+        .into_iter()
         .filter_map(|(is_used, feature)| is_used.then_some(feature))
         .collect()
 }

@@ -155,7 +155,11 @@ fn check_pod_status(node: &str, new: &Value, old: &Value) -> Result<(), Refusal>
 
 /// Checks that a pod created by a kubelet is a mirror pod and refers to no API objects.
 fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Result<(), Refusal> {
-    let requires = |requirement: &str| refuse(format!("node {node:?} can only create pods with {requirement}"));
+    let requires = |requirement: &str| {
+        refuse(format!(
+            "node {node:?} can only create pods with {requirement}"
+        ))
+    };
     if get(pod, &["metadata", "annotations", MIRROR_POD]).is_none() {
         return refuse(format!(
             "pod does not have {MIRROR_POD:?} annotation, node {node:?} can only create mirror pods"
@@ -222,7 +226,9 @@ fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal>
         (["metadata", "ownerReferences"], "ownerReferences"),
     ] {
         if list(new, &path) != list(old, &path) {
-            return refuse(format!("node {node:?} is not allowed to modify {field_name}"));
+            return refuse(format!(
+                "node {node:?} is not allowed to modify {field_name}"
+            ));
         }
     }
     match labels::forbidden(new, old).join(", ") {
@@ -313,7 +319,8 @@ fn check_token_request(
 /// Whether a volume of the pod, or the CSI driver of one, needs a token for this audience.
 fn needs_audience(pod: &Value, audience: &str, cx: &AdmissionContext<'_>) -> bool {
     let namespace = object::namespace(pod);
-    let get_core = |plural, namespace: &str, name: &str| cx.objects.get("", plural, namespace, name);
+    let get_core =
+        |plural, namespace: &str, name: &str| cx.objects.get("", plural, namespace, name);
     let driver_of_claim = |claim: &str| {
         let claim = get_core("persistentvolumeclaims", namespace, claim)?;
         let volume = get_core(
@@ -327,7 +334,9 @@ fn needs_audience(pod: &Value, audience: &str, cx: &AdmissionContext<'_>) -> boo
         let driver = cx.objects.get("storage.k8s.io", "csidrivers", "", driver);
         driver.is_some_and(|d| {
             let token_requests = list(&d, &["spec", "tokenRequests"]).iter();
-            token_requests.clone().any(|t| text(t, &["audience"]) == audience)
+            token_requests
+                .clone()
+                .any(|t| text(t, &["audience"]) == audience)
         })
     };
     list(pod, &["spec", "volumes"]).iter().any(|v| {

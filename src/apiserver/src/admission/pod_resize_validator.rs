@@ -78,7 +78,8 @@ fn excess(pod: &Value, node: &Value) -> Vec<String> {
             "cpu" => q.millis(),
             _ => q.units(),
         };
-        let quantity_in = |amounts: &ResourceList| amounts.get(name).copied().unwrap_or(Quantity::ZERO);
+        let quantity_in =
+            |amounts: &ResourceList| amounts.get(name).copied().unwrap_or(Quantity::ZERO);
         let (requested, available) = (quantity_in(&requests), quantity_in(&allocatable));
         if requested > available {
             let (requested, available) = (to_number(requested), to_number(available));

@@ -357,7 +357,8 @@ fn is_significant_update(new: &Value, old: &Value) -> bool {
     let changes = |key: &&str| images(new, key) != images(old, key);
     let ephemeral = |pod: &'_ Value| -> Vec<(String, String)> {
         let containers = list(pod, &["spec", "ephemeralContainers"]).iter();
-        containers.map(|c| (text(c, &["name"]).to_owned(), image(c)))
+        containers
+            .map(|c| (text(c, &["name"]).to_owned(), image(c)))
             .collect()
     };
     let known = ephemeral(old);

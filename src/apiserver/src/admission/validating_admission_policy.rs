@@ -107,12 +107,21 @@ fn decide(
                 cx.effects.warnings.push(format!("Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{name}': {message}"));
             }
             if binding.audits && !violation.is_enforced {
-                let annotation = (FAILURE_ANNOTATION.to_owned(), failure(&invocation, &violation));
+                let annotation = (
+                    FAILURE_ANNOTATION.to_owned(),
+                    failure(&invocation, &violation),
+                );
                 cx.effects.audit_annotations.push(annotation);
             }
             if binding.denies || violation.is_enforced {
                 refusal.get_or_insert_with(|| {
-                    refused(request, policy, Some(name), &violation.message, &violation.reason)
+                    refused(
+                        request,
+                        policy,
+                        Some(name),
+                        &violation.message,
+                        &violation.reason,
+                    )
                 });
             }
         }

@@ -65,7 +65,12 @@ impl Aggregator {
                 let why = "the backend attempted to redirect this request, which is not permitted";
                 return Ok(respond::text(StatusCode::BAD_GATEWAY, why));
             }
-            Ok(streams::relay_response(&self.tasks, upgrade, extensions, answer))
+            Ok(streams::relay_response(
+                &self.tasks,
+                upgrade,
+                extensions,
+                answer,
+            ))
         };
         let answer: Result<_, String> = exchange.await;
         answer.unwrap_or_else(|why| {

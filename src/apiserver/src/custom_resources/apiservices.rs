@@ -144,9 +144,9 @@ impl Reconciler<GroupVersion> for ApiServiceController {
                     {"op": "replace", "path": "/spec", "value": spec},
                 ]);
                 let object_key = ("", name.as_str());
-                let patched = self
-                    .client
-                    .patch(resource(), object_key, "", PatchKind::Json, &patch);
+                let patched =
+                    self.client
+                        .patch(resource(), object_key, "", PatchKind::Json, &patch);
                 patched.await.map(drop)
             }
             _ => Ok(()),

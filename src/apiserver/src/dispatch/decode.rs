@@ -220,7 +220,10 @@ pub(super) fn delete_options(content_type: &str, bytes: &Bytes) -> Result<Delete
         .and_then(Value::as_str)
         .unwrap_or("DeleteOptions");
     if kind != "DeleteOptions" {
-        let version = options.get("apiVersion").and_then(Value::as_str).unwrap_or("v1");
+        let version = options
+            .get("apiVersion")
+            .and_then(Value::as_str)
+            .unwrap_or("v1");
         return Err(ApiError::bad_request(format!(
             "no kind {kind:?} is registered for version {version:?} in scheme \"pkg/apis/meta/internalversion/scheme/register.go:27\""
         )));

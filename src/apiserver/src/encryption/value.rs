@@ -75,7 +75,11 @@ impl DataKey {
     }
 
     /// Encrypts an object for a storage key; `None` if this data key has reached its limit.
-    pub(super) fn encrypt(&self, storage_key: &[u8], object: &[u8]) -> Result<Option<Bytes>, Error> {
+    pub(super) fn encrypt(
+        &self,
+        storage_key: &[u8],
+        object: &[u8],
+    ) -> Result<Option<Bytes>, Error> {
         let number = self.values.fetch_add(1, Ordering::Relaxed);
         let Ok(number) = u32::try_from(number) else {
             return Ok(None);

@@ -166,7 +166,10 @@ impl Engine {
         let validated = self.validate(&request, call).await?;
         let mut new = request.object.take().unwrap_or_default();
         call.warn_of(kind, "", &new, None);
-        if !matches!(object::text(&new, &["metadata", "resourceVersion"]), "" | "0") {
+        if !matches!(
+            object::text(&new, &["metadata", "resourceVersion"]),
+            "" | "0"
+        ) {
             return Err(ApiError::new(
                 Reason::Unknown,
                 "resourceVersion should not be set on objects to be created",

@@ -73,7 +73,11 @@ impl Engine {
             }
             self.catch_up().await?;
         }
-        Err(ApiError::conflict(resource, target.name, OBJECT_MODIFIED_MESSAGE))
+        Err(ApiError::conflict(
+            resource,
+            target.name,
+            OBJECT_MODIFIED_MESSAGE,
+        ))
     }
 
     /// Deletes an object at this revision; `None` if it has changed meanwhile.
@@ -136,8 +140,12 @@ impl Engine {
                     let mut revision = entry.revision;
                     if sets_deletion_timestamp(&new, &old) {
                         // Watchers get the deletionTimestamp before the `DELETED` event.
-                        let marked = self.put_existing(kind, object_key, &new, revision, call).await?;
-                        let Some(marked_at) = marked else { return Ok(None) };
+                        let marked = self
+                            .put_existing(kind, object_key, &new, revision, call)
+                            .await?;
+                        let Some(marked_at) = marked else {
+                            return Ok(None);
+                        };
                         revision = marked_at;
                     }
                     if !self.remove(kind, object_key, revision, call).await? {
@@ -402,7 +410,9 @@ fn finalizers(old: &Value, options: &DeleteOptions, orphans_by_default: bool) ->
         (Some(p), _) => Some(p),
         (None, Some(true)) => Some(Propagation::Orphan),
         (None, Some(false)) => Some(Propagation::Background),
-        (None, None) if orphans_by_default && !present.contains(&FOREGROUND) => Some(Propagation::Orphan),
+        (None, None) if orphans_by_default && !present.contains(&FOREGROUND) => {
+            Some(Propagation::Orphan)
+        }
         (None, None) => None,
     };
     let mut out: Vec<String> = present

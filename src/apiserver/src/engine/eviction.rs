@@ -161,7 +161,9 @@ impl Engine {
             .kinds
             .stored("policy", "poddisruptionbudgets")
             .expect("they are served");
-        let snapshot = budgets.cache.snapshot(&Filter::namespaced(pod_target.namespace));
+        let snapshot = budgets
+            .cache
+            .snapshot(&Filter::namespaced(pod_target.namespace));
         let budgets_of_namespace = snapshot.entries.iter().map(|e| e.decode());
         let mut matching = budgets_of_namespace.filter(|b| selects(b, pod));
         let Some(budget) = matching.next() else {
@@ -193,8 +195,14 @@ impl Engine {
             ..call.options.clone()
         };
         let budget_call = &RequestContext::new(call.user, options).fenced(call.fence);
-        self.modify(target, Part::Status, budget_call, UpdateSource::Patch, &mut make_new)
-            .await?;
+        self.modify(
+            target,
+            Part::Status,
+            budget_call,
+            UpdateSource::Patch,
+            &mut make_new,
+        )
+        .await?;
         Ok(EvictionGrounds::Budget)
     }
 }

@@ -155,7 +155,9 @@ pub(super) fn selectors(
             term.field = kind.strategy.to_storage_field_name(&term.field);
         }
         let field = term.field.as_str();
-        let known = field == "metadata.name" || (field == "metadata.namespace") || selectable.contains(&field);
+        let known = field == "metadata.name"
+            || (field == "metadata.namespace")
+            || selectable.contains(&field);
         if !known {
             return Err(ApiError::bad_request(
                 if selectable.is_empty() && kind.custom().is_none() {
@@ -208,7 +210,8 @@ impl ContinueToken {
             .or_else(|_| STANDARD_NO_PAD.decode(trimmed))
             .or_else(|_| URL_SAFE.decode(text))
             .map_err(|e| refuse(e.to_string()))?;
-        let token: ContinueToken = serde_json::from_slice(&bytes).map_err(|e| refuse(e.to_string()))?;
+        let token: ContinueToken =
+            serde_json::from_slice(&bytes).map_err(|e| refuse(e.to_string()))?;
         match token.version.as_str() {
             TOKEN_VERSION if token.revision == 0 => Err(refuse(format!(
                 "incorrect encoded start resourceVersion (version {TOKEN_VERSION})"
@@ -254,7 +257,9 @@ impl Engine {
                     namespace,
                     start: String::new(),
                 };
-                let page = self.page(&page_start, &filter, options.limit, Some(r)).await;
+                let page = self
+                    .page(&page_start, &filter, options.limit, Some(r))
+                    .await;
                 return page.map_err(ApiError::from);
             }
             Some(r) => self.wait_for_revision(r).await?,
@@ -369,7 +374,9 @@ impl Engine {
         let prefix = page_start.prefix();
         let mut range = Range::prefix(prefix.clone());
         if !page_start.start.is_empty() {
-            range.start = range.start.max(format!("{prefix}{}", page_start.start).into());
+            range.start = range
+                .start
+                .max(format!("{prefix}{}", page_start.start).into());
         }
         let mut at_revision = revision.map(Revision);
         let mut entries = Vec::new();
@@ -388,7 +395,10 @@ impl Engine {
                 let (_, object_key) = keys::split(&kv.key)?;
                 page_start.kind.cache.loaded_entry(object_key, kv)
             });
-            let converted = self.converter.convert(page_start.kind, stored.collect()).await?;
+            let converted = self
+                .converter
+                .convert(page_start.kind, stored.collect())
+                .await?;
             let total = converted.len();
             for (i, entry) in converted.into_iter().enumerate() {
                 if filter.matches(&entry) {
@@ -401,7 +411,10 @@ impl Engine {
                         Some(r) => i64::try_from(r).unwrap_or(INCONSISTENT),
                         None => i64::try_from(page.revision.0).unwrap_or(INCONSISTENT),
                     };
-                    let token = ContinueToken::encode(&relative_key(last, page_start.namespace), token_revision);
+                    let token = ContinueToken::encode(
+                        &relative_key(last, page_start.namespace),
+                        token_revision,
+                    );
                     let remaining = reads_one_page.then_some(page.remaining);
                     return Ok(List {
                         entries,

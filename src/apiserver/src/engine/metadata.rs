@@ -272,7 +272,11 @@ pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Erro
     ] {
         let (new_value, old_value) = (field(new, key), field(old, key));
         if new_value != old_value {
-            errors.push(Error::invalid(&meta.child(key), new_value, "field is immutable"));
+            errors.push(Error::invalid(
+                &meta.child(key),
+                new_value,
+                "field is immutable",
+            ));
         }
     }
     // Upstream validates the metadata of some kinds twice, and reports each error twice.

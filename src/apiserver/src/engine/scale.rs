@@ -90,9 +90,16 @@ impl Engine {
             Ok(new)
         };
         let written = self
-            .modify(target, Part::Object, call, UpdateSource::Scale, &mut make_workload)
+            .modify(
+                target,
+                Part::Object,
+                call,
+                UpdateSource::Scale,
+                &mut make_workload,
+            )
             .await?;
-        let workload: Value = serde_json::from_slice(&written.object).expect("the engine gives JSON");
+        let workload: Value =
+            serde_json::from_slice(&written.object).expect("the engine gives JSON");
         Ok(without_zero(scale_of(target.kind, &workload)))
     }
 

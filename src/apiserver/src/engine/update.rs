@@ -105,12 +105,21 @@ impl Engine {
             match plan {
                 UpdatePlan::Unchanged(updated) => {
                     let needs_no_write = call.options.dry_run
-                        || !self.is_stored_differently(target.kind, object_key, &updated).await?;
+                        || !self
+                            .is_stored_differently(target.kind, object_key, &updated)
+                            .await?;
                     if needs_no_write {
                         return Ok(written(entry.bytes().clone()));
                     }
                     let extras = ExtraTxnParts::default();
-                    let put = self.put(target.kind, object_key, &updated, entry.revision, extras, call);
+                    let put = self.put(
+                        target.kind,
+                        object_key,
+                        &updated,
+                        entry.revision,
+                        extras,
+                        call,
+                    );
                     if let Some(object) = put.await?.done() {
                         return Ok(written(object));
                     }
@@ -120,7 +129,14 @@ impl Engine {
                 }
                 UpdatePlan::Put(updated, extras) => {
                     let put = self
-                        .put(target.kind, object_key, &updated, entry.revision, extras, call)
+                        .put(
+                            target.kind,
+                            object_key,
+                            &updated,
+                            entry.revision,
+                            extras,
+                            call,
+                        )
                         .await?;
                     if let Some(object) = put.done() {
                         return Ok(written(object));

@@ -137,7 +137,10 @@ impl Engine {
             return Ok(found);
         }
         let request_version = kind.resource.api_version();
-        for version in manager_api_versions(old).into_iter().filter(|v| *v != request_version) {
+        for version in manager_api_versions(old)
+            .into_iter()
+            .filter(|v| *v != request_version)
+        {
             let (group, name) = version.split_once('/').unwrap_or_default();
             // Managers of a version that is no longer served keep their fields.
             let Some(other) = self.kinds.get(group, name, kind.resource.plural) else {

@@ -151,9 +151,15 @@ impl Engine {
             (None | Some(0), Some(false)) => WatchStart::After(current_revision),
             (Some(r), _) => WatchStart::After(r),
         };
-        let mut subscription = match (kind.cache.subscribe(filter.clone(), start, current_revision), start) {
+        let mut subscription = match (
+            kind.cache
+                .subscribe(filter.clone(), start, current_revision),
+            start,
+        ) {
             (Err(e), WatchStart::After(after)) if e.reason() == Reason::Expired => {
-                let replayed = self.replays.subscribe(&kind.cache, &filter, after, current_revision);
+                let replayed =
+                    self.replays
+                        .subscribe(&kind.cache, &filter, after, current_revision);
                 replayed.await.ok_or(e)?
             }
             (other, _) => other?,

@@ -168,7 +168,14 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<bool, ApiError> {
         let written = self
-            .write(kind, object_key, None, before, ExtraTxnParts::default(), call)
+            .write(
+                kind,
+                object_key,
+                None,
+                before,
+                ExtraTxnParts::default(),
+                call,
+            )
             .await?;
         Ok(written.done().is_some())
     }
@@ -223,7 +230,9 @@ impl Engine {
         match outcome.map_err(|e| unavailable(&e))? {
             TxnOutcome::Committed { revision } => Ok(WriteOutcome::Written(revision.0)),
             TxnOutcome::PreconditionFailed { index: 0, .. } => Ok(WriteOutcome::Conflict),
-            TxnOutcome::PreconditionFailed { index, .. } if index < extras_start => Err(fence_conflict()),
+            TxnOutcome::PreconditionFailed { index, .. } if index < extras_start => {
+                Err(fence_conflict())
+            }
             TxnOutcome::PreconditionFailed { .. } => Ok(WriteOutcome::PreconditionFailed),
         }
     }

@@ -163,7 +163,9 @@ impl Configuration {
             }
             Change::Update(plural, object) => {
                 let object_key = ("", name(&object));
-                let updated = client.update(resource(plural), object_key, "", &object).await?;
+                let updated = client
+                    .update(resource(plural), object_key, "", &object)
+                    .await?;
                 self.informer(plural).observe_write(&updated);
             }
             Change::Delete(plural, object) => {

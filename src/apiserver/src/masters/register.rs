@@ -149,7 +149,9 @@ fn base32(bytes: &[u8]) -> String {
         }
     }
     if bit_count > 0 {
-        out.push(char::from(ALPHABET[(bits << (5 - bit_count) & 31) as usize]));
+        out.push(char::from(
+            ALPHABET[(bits << (5 - bit_count) & 31) as usize],
+        ));
     }
     out
 }

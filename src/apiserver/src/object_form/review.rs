@@ -133,7 +133,9 @@ pub(super) fn accept(
     ] {
         let (before, after) = (read_field(original), read_field(&converted));
         if before != after {
-            return Err(format!("must have the same {field_name}: {before} != {after}"));
+            return Err(format!(
+                "must have the same {field_name}: {before} != {after}"
+            ));
         }
     }
     let mut metadata = original["metadata"]

@@ -127,7 +127,9 @@ fn metrics_of(
     }
     let measured_at = Timestamp::from_millisecond(measured.measured_ms).unwrap_or(now);
     let window = duration_text(measured.window_ms);
-    Some(json!({"metadata": metadata, "timestamp": time_text(measured_at), "window": window, key: value}))
+    Some(
+        json!({"metadata": metadata, "timestamp": time_text(measured_at), "window": window, key: value}),
+    )
 }
 
 /// The 404 of upstream for this resource.

@@ -113,7 +113,12 @@ impl Router {
     }
 
     /// Serves an OpenAPI document. It is generated outside of the async runtime, because that can be slow.
-    async fn answer_openapi(&self, path: &str, query: &Query, headers: &HeaderMap) -> Response<Body> {
+    async fn answer_openapi(
+        &self,
+        path: &str,
+        query: &Query,
+        headers: &HeaderMap,
+    ) -> Response<Body> {
         let (openapi, engine) = (self.openapi.clone(), self.dispatcher.engine.clone());
         let (path, query, headers) = (path.to_owned(), query.clone(), headers.clone());
         let answer = tokio::task::spawn_blocking(move || {
@@ -180,7 +185,7 @@ impl Router {
                     StatusCode::OK,
                     &v,
                     &ResponseFormat {
-                        accepted: accepted,
+                        accepted,
                         gzip: false,
                         now,
                     },

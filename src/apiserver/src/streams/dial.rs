@@ -153,7 +153,8 @@ async fn first<T>(
     preferred: (Route, impl Future<Output = Result<T, String>>),
     fallback: (Route, impl Future<Output = Result<T, String>>),
 ) -> (Route, Result<T, String>) {
-    let (mut preferred_dial, mut fallback_dial) = (std::pin::pin!(preferred.1), std::pin::pin!(fallback.1));
+    let (mut preferred_dial, mut fallback_dial) =
+        (std::pin::pin!(preferred.1), std::pin::pin!(fallback.1));
     // `.0` of each parameter is its route, which is returned with the result.
     let early = tokio::time::timeout(HEAD_START, preferred_dial.as_mut()).await;
     match early {

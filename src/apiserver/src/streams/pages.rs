@@ -118,7 +118,11 @@ impl LinkRewriter {
         ] {
             headers.remove(name);
         }
-        let text = |name| headers.get(name).and_then(|v: &HeaderValue| v.to_str().ok());
+        let text = |name| {
+            headers
+                .get(name)
+                .and_then(|v: &HeaderValue| v.to_str().ok())
+        };
         if let Some(location) = text(LOCATION) {
             let proxied = self.rewritten(location);
             if let Some(Ok(l)) = proxied.map(|l| HeaderValue::from_str(&l)) {

@@ -86,12 +86,14 @@ fn is_of_gateway(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -
         let mut references = listeners.flat_map(|l| list(l, &["tls", "certificateRefs"]));
         let names_secret = references.any(|r| {
             let ref_namespace = get(r, &["namespace"]).and_then(Value::as_str);
-            text(r, &["name"]) == secret && ref_namespace.unwrap_or(gateway_namespace) == in_namespace
+            text(r, &["name"]) == secret
+                && ref_namespace.unwrap_or(gateway_namespace) == in_namespace
         });
         is_named = is_named
             || names_secret
                 && is_served(gateway, objects)
-                && (gateway_namespace == in_namespace || is_granted(gateway_namespace, in_namespace, secret, objects));
+                && (gateway_namespace == in_namespace
+                    || is_granted(gateway_namespace, in_namespace, secret, objects));
     });
     is_named
 }

@@ -43,10 +43,12 @@ pub(super) fn authorize(
     }
     match (attributes.group, attributes.resource) {
         ("", "secrets" | "configmaps") => read_one(node, attributes, objects),
-        ("", "persistentvolumeclaims") if attributes.subresource == "status" => match attributes.verb {
-            "update" | "patch" => related(node, attributes, objects),
-            _ => Err("can only get/update/patch this type".into()),
-        },
+        ("", "persistentvolumeclaims") if attributes.subresource == "status" => {
+            match attributes.verb {
+                "update" | "patch" => related(node, attributes, objects),
+                _ => Err("can only get/update/patch this type".into()),
+            }
+        }
         ("", "persistentvolumeclaims" | "persistentvolumes")
         | ("resource.k8s.io", "resourceclaims")
         | ("storage.k8s.io", "volumeattachments") => get_one(node, attributes, objects),
@@ -179,7 +181,11 @@ fn references_secret(volume: &Value, claim_namespace: &str, namespace: &str, nam
     fields.filter(|k| k.is_object()).any(|source| {
         let reference = |key| {
             let ref_namespace = text(source, &[key, "namespace"]);
-            let secret_namespace = if ref_namespace.is_empty() { claim_namespace } else { ref_namespace };
+            let secret_namespace = if ref_namespace.is_empty() {
+                claim_namespace
+            } else {
+                ref_namespace
+            };
             text(source, &[key, "name"]) == name && secret_namespace == namespace
         };
         [

@@ -186,7 +186,9 @@ impl RbacAuthorizer {
         let mut missing = MissingRoles::default();
         for binding in index.bindings_of(user, attributes.namespace) {
             match index.rules.get(&binding.role) {
-                Some(rules) if rules.iter().any(|r| r.allows(attributes)) => return Ok(binding.clone()),
+                Some(rules) if rules.iter().any(|r| r.allows(attributes)) => {
+                    return Ok(binding.clone());
+                }
                 Some(_) => {}
                 None => drop(missing.0.insert(binding.role.not_found())),
             }

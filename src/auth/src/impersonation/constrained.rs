@@ -30,7 +30,10 @@ pub(super) fn check(
 ) -> Option<Result<UserInfo, ApiError>> {
     let check = |mode| {
         for (verb, permission) in required_permissions(mode, impersonated, request) {
-            let permission = Attributes { verb: &verb, ..permission };
+            let permission = Attributes {
+                verb: &verb,
+                ..permission
+            };
             if let Decision::Denied(reason) = authorizer.decide(user, &permission, objects) {
                 return Err(forbidden(user, &permission, &reason));
             }

@@ -123,7 +123,9 @@ impl<'a> Estimate<'a> {
                 "url" => first_size(self).map(|size| (size.scale(STRING_FACTOR), Some(size))),
                 "cidr" | "isIP" | "isCIDR" | "ip" | "quantity" | "isQuantity" | "semver"
                 | "isSemver" => first_size(self).map(|size| (size.scale(STRING_FACTOR), None)),
-                "ip.isCanonical" => first_size(self).map(|size| (size.scale(2.0 * STRING_FACTOR), None)),
+                "ip.isCanonical" => {
+                    first_size(self).map(|size| (size.scale(2.0 * STRING_FACTOR), None))
+                }
                 "format.named" => unit_cost,
                 "_==_" => match (self.kind(&args[0]), self.kind(&args[1])) {
                     (Type::Opaque(a), Type::Opaque(b)) if a == b => unit_cost,

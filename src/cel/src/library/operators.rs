@@ -210,7 +210,11 @@ fn compare<'a>(
     }))
 }
 
-fn index<'a>(budget: &mut Budget<'_>, container: &Value<'a>, subscript: &Value<'a>) -> EvaluationResult<'a> {
+fn index<'a>(
+    budget: &mut Budget<'_>,
+    container: &Value<'a>,
+    subscript: &Value<'a>,
+) -> EvaluationResult<'a> {
     budget.charge(1)?;
     if let Value::Optional(_) = container {
         return optional::index(container, subscript);
@@ -225,7 +229,9 @@ fn index<'a>(budget: &mut Budget<'_>, container: &Value<'a>, subscript: &Value<'
             Err(EvaluationError::new(message))
         });
     }
-    let key = subscript.as_key().ok_or_else(EvaluationError::no_overload)?;
+    let key = subscript
+        .as_key()
+        .ok_or_else(EvaluationError::no_overload)?;
     if !container.is_map() {
         return Err(EvaluationError::no_overload());
     }

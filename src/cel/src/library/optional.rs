@@ -84,7 +84,9 @@ pub(crate) fn index<'a>(container: &Value<'a>, subscript: &Value<'a>) -> Evaluat
         };
     }
     if !container.is_list() {
-        let key = subscript.as_key().ok_or_else(EvaluationError::no_overload)?;
+        let key = subscript
+            .as_key()
+            .ok_or_else(EvaluationError::no_overload)?;
         return select(container, &key);
     }
     let position = list_index(subscript).and_then(|i| usize::try_from(i).ok());

@@ -41,8 +41,12 @@ impl<K: Clone + Eq + Hash> ReconcileIntervals<K> {
             intervals.retain(|other, interval| other != key && interval.end > now);
             // All waiting keys count, so that the controller's share of the CPU does not grow with their number.
             let total_objects = intervals.values().map(|interval| interval.objects);
-            let total_objects = u32::try_from(total_objects.fold(objects, usize::saturating_add)).unwrap_or(u32::MAX);
-            let end = now + INTERVAL_PER_OBJECT.saturating_mul(total_objects).min(INTERVAL_MAX);
+            let total_objects = u32::try_from(total_objects.fold(objects, usize::saturating_add))
+                .unwrap_or(u32::MAX);
+            let end = now
+                + INTERVAL_PER_OBJECT
+                    .saturating_mul(total_objects)
+                    .min(INTERVAL_MAX);
             intervals.insert(key.clone(), Interval { end, objects });
         }
     }

@@ -217,8 +217,10 @@ impl<'a> Planner<'a> {
             return (0, 0);
         };
         let round_up = true;
-        let scaled = [&rolling.max_surge, &rolling.max_unavailable]
-            .map(|v| v.as_ref().map_or(0, |v| scaled_value(Some(v), nodes, round_up)));
+        let scaled = [&rolling.max_surge, &rolling.max_unavailable].map(|v| {
+            v.as_ref()
+                .map_or(0, |v| scaled_value(Some(v), nodes, round_up))
+        });
         (scaled[0], scaled[1])
     }
 

@@ -134,7 +134,8 @@ impl Rollout<'_> {
     }
 
     fn finish_rollout(self) -> DeploymentPlan {
-        let (new_status, remaining) = status::rollout(self.d, self.all, self.new.as_deref(), self.now);
+        let (new_status, remaining) =
+            status::rollout(self.d, self.all, self.new.as_deref(), self.now);
         self.finish(new_status, remaining)
     }
 
@@ -299,7 +300,11 @@ impl Rollout<'_> {
         }
         // The status of a ReplicaSet that was just scaled down still counts the pods that are about to be deleted.
         let staying_pods = |s: &Arc<ReplicaSet>| s.status.available_replicas.min(s.replicas());
-        let available = self.all.iter().map(staying_pods).fold(0, i32::saturating_add);
+        let available = self
+            .all
+            .iter()
+            .map(staying_pods)
+            .fold(0, i32::saturating_add);
         let mut remaining = (available - min_available).max(0);
         for (_, size) in &mut sizes {
             let removed = (*size).min(remaining);

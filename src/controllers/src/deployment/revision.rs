@@ -102,7 +102,8 @@ pub(super) fn missing_replica_set_annotations(
         .annotations
         .iter()
         .filter(|(k, v)| !NOT_COPIED.contains(&k.as_str()) && current.get(*k) != Some(*v));
-    let mut missing: BTreeMap<String, String> = copied.map(|(k, v)| (k.clone(), v.clone())).collect();
+    let mut missing: BTreeMap<String, String> =
+        copied.map(|(k, v)| (k.clone(), v.clone())).collect();
     let previous = set.map_or(0, revision);
     if previous < revision_now {
         missing.insert(REVISION.into(), revision_now.to_string());

@@ -51,7 +51,9 @@ pub(super) fn calculate_status(
     now: Timestamp,
 ) -> DeploymentStatus {
     let sum = |count_in: &dyn Fn(&ReplicaSet) -> i32| {
-        sets.iter().map(|s| count_in(s)).fold(0, i32::saturating_add)
+        sets.iter()
+            .map(|s| count_in(s))
+            .fold(0, i32::saturating_add)
     };
     let available = sum(&|s| s.status.available_replicas);
     let mut conditions = deployment.status.conditions.clone();

@@ -69,7 +69,8 @@ pub(super) fn plan(
                 let remaining = due.duration_since(now).unsigned_abs();
                 // One second later the timeout has passed for certain.
                 let remaining = remaining + Duration::from_secs(1);
-                result.requeue_after = Some(result.requeue_after.map_or(remaining, |a| a.min(remaining)));
+                result.requeue_after =
+                    Some(result.requeue_after.map_or(remaining, |a| a.min(remaining)));
                 continue;
             }
             Some(_) => result.not_deleted.push(pod.clone()),

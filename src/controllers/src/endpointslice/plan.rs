@@ -309,7 +309,11 @@ fn hints(service: &Service, node: Option<&String>, zone: Option<&String>) -> Opt
     let target = |name: &String| HintTarget { name: name.clone() };
     let hints = EndpointHints {
         for_zones: zone.map(target).into_iter().collect(),
-        for_nodes: node.filter(|_| prefers_node).map(target).into_iter().collect(),
+        for_nodes: node
+            .filter(|_| prefers_node)
+            .map(target)
+            .into_iter()
+            .collect(),
     };
     Some(hints).filter(|h| *h != EndpointHints::default())
 }
@@ -338,7 +342,10 @@ pub fn group_endpoints_by_ports(
         if seen_uids.insert(pod.metadata.uid.clone(), ()).is_none() {
             let e = endpoint(service, pod, ip, &|_| None);
             let ready = e.conditions.ready == Some(true);
-            groups.entry(ports(service, pod)).or_default().push((e, ready));
+            groups
+                .entry(ports(service, pod))
+                .or_default()
+                .push((e, ready));
         }
     }
     groups

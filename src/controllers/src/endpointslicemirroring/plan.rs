@@ -200,10 +200,12 @@ pub(super) fn plan(
     }
     // A slice with obsolete ports is reused for new ports, so that clients see one change instead of two.
     for slice in new {
-        commands.push(match take_slice(&|s| s.address_type == slice.address_type) {
-            Some(old) => Command::Update(old, slice),
-            None => Command::Create(slice),
-        });
+        commands.push(
+            match take_slice(&|s| s.address_type == slice.address_type) {
+                Some(old) => Command::Update(old, slice),
+                None => Command::Create(slice),
+            },
+        );
     }
     commands.extend(current.into_iter().map(Command::Delete));
     commands

@@ -158,7 +158,11 @@ impl History {
         };
         LimitedProposal {
             replicas,
-            stabilized: if stabilized_size == proposed { READY } else { why },
+            stabilized: if stabilized_size == proposed {
+                READY
+            } else {
+                why
+            },
             is_limited: replicas != stabilized_size,
             limit,
         }

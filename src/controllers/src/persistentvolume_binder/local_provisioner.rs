@@ -51,7 +51,9 @@ impl VolumeBinder {
             return Ok(());
         }
         if !spec.volume_attributes_class_name.is_empty() {
-            report_failure("local volumes have no attributes; volumeAttributesClassName must be empty");
+            report_failure(
+                "local volumes have no attributes; volumeAttributesClassName must be empty",
+            );
             return Ok(());
         }
         let source = match (claim.copied_source(), &spec.data_source) {

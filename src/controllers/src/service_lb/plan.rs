@@ -118,7 +118,8 @@ fn from_nodes(
         }
         let uses_port = |s: &&Service| s.spec.ports.iter().any(|p| p == port);
         let mut rivals = other_services(service, cluster).filter(uses_port);
-        if let Some(owner) = rivals.find(|s| age_order(&s.metadata) < age_order(&service.metadata)) {
+        if let Some(owner) = rivals.find(|s| age_order(&s.metadata) < age_order(&service.metadata))
+        {
             return LoadBalancerPlan::error(format!(
                 "port {}/{protocol} on the nodes is already used by the Service {}; use another port, or configure an address pool (--load-balancer-pool)",
                 port.port,

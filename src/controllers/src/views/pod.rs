@@ -288,7 +288,8 @@ fn finished_at(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<
         .map(|c| c.state.terminated.as_ref()?.finished_at)
         .collect();
     let time = |text: &Option<String>| text.as_deref()?.parse::<Timestamp>().ok();
-    finish_times.and_then(|times| times.into_iter().max())
+    finish_times
+        .and_then(|times| times.into_iter().max())
         .or_else(|| {
             let mut conditions = status.conditions.iter();
             let ready = conditions.find(|c| c.kind == "Ready" && c.status == "False")?;

@@ -36,7 +36,8 @@ impl Connections {
     fn admit(&self, from: IpAddr) -> Option<Connection> {
         let mut counts = self.0.lock();
         let count = counts.get(&from).copied().unwrap_or_default();
-        if count >= CONNECTIONS_PER_CLIENT_MAX || counts.values().sum::<usize>() >= CONNECTIONS_MAX {
+        if count >= CONNECTIONS_PER_CLIENT_MAX || counts.values().sum::<usize>() >= CONNECTIONS_MAX
+        {
             return None;
         }
         counts.insert(from, count + 1);

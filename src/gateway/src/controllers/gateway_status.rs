@@ -84,7 +84,9 @@ impl GatewayStatus {
         let metadata = json!({"uid": meta.uid, "resourceVersion": meta.resource_version});
         let patch = json!({"metadata": metadata, "status": status});
         let object_key = (meta.namespace.as_str(), meta.name.as_str());
-        let written = self.client.patch(r, object_key, "status", PatchKind::Merge, &patch);
+        let written = self
+            .client
+            .patch(r, object_key, "status", PatchKind::Merge, &patch);
         if let Err(e) = written.await {
             tracing::debug!(
                 resource = r.plural,

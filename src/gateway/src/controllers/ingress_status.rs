@@ -127,7 +127,11 @@ impl Reconciler<ObjectName> for StatusController {
         });
         let ingress_key = (metadata.namespace.as_str(), metadata.name.as_str());
         let (r, kind) = (ingresses(), PatchKind::Merge);
-        match self.client.patch(r, ingress_key, "status", kind, &patch).await {
+        match self
+            .client
+            .patch(r, ingress_key, "status", kind, &patch)
+            .await
+        {
             Ok(written) => self.ingresses.observe_write(&written),
             Err(e) if e.is_not_found() => {}
             Err(e) => return Err(e),

@@ -39,7 +39,11 @@ pub fn settings(
         let is_for_all_ports = targets.next()?.section_name.is_none();
         let metadata = &policy.metadata;
         Some((
-            (is_for_all_ports, &metadata.creation_timestamp, &metadata.name),
+            (
+                is_for_all_ports,
+                &metadata.creation_timestamp,
+                &metadata.name,
+            ),
             policy,
         ))
     });
@@ -67,7 +71,8 @@ pub fn config_maps(policies: &[Arc<BackendTlsPolicyView>]) -> BTreeSet<ObjectNam
 /// The policy is not valid; the error is the false condition for its status.
 pub fn read(policy: &BackendTlsPolicyView, objects: &dyn Objects) -> Result<BackendTls, Condition> {
     let validation = &policy.spec.validation;
-    let unresolved = |reason, message: String| Err(Condition::new_false("ResolvedRefs", reason, message));
+    let unresolved =
+        |reason, message: String| Err(Condition::new_false("ResolvedRefs", reason, message));
     let mut ca_pem = String::new();
     for reference in &validation.ca_certificate_refs {
         let kind = reference.kind.as_deref().unwrap_or_default();

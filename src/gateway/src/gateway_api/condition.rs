@@ -60,7 +60,12 @@ impl Condition {
 }
 
 /// Returns all conditions as JSON.
-pub fn write_all(conditions: &[Condition], old: &[Value], generation: i64, now: Timestamp) -> Vec<Value> {
+pub fn write_all(
+    conditions: &[Condition],
+    old: &[Value],
+    generation: i64,
+    now: Timestamp,
+) -> Vec<Value> {
     let written = conditions.iter().map(|c| c.write(old, generation, now));
     written.collect()
 }

@@ -126,7 +126,8 @@ impl Listeners {
         let served_classes = classes
             .iter()
             .filter(|c| c.spec.controller_name == CONTROLLER);
-        let served_classes: BTreeSet<&str> = served_classes.map(|c| c.metadata.name.as_str()).collect();
+        let served_classes: BTreeSet<&str> =
+            served_classes.map(|c| c.metadata.name.as_str()).collect();
         let mut gateways = objects.gateways();
         gateways.retain(|g| served_classes.contains(g.spec.gateway_class_name.as_str()));
         let age = |g: &Arc<GatewayView>| {
@@ -311,7 +312,9 @@ fn route_kinds(
     let (mut kinds, mut invalid) = (Vec::new(), None);
     for wanted in &view.allowed_routes.kinds {
         let is_gateway_api = wanted.group.as_deref().unwrap_or(GROUP) == GROUP;
-        let found = supported.iter().find(|k| is_gateway_api && k.name() == wanted.kind);
+        let found = supported
+            .iter()
+            .find(|k| is_gateway_api && k.name() == wanted.kind);
         match found {
             Some(kind) => kinds.push(*kind),
             None => invalid = Some(wanted.kind.clone()),

@@ -161,7 +161,8 @@ impl<'a> Rules<'a> {
         reference: &Reference,
         cookie: Option<&str>,
     ) -> Result<String, Condition> {
-        let unresolved = |reason, message: String| Condition::new_false("ResolvedRefs", reason, message);
+        let unresolved =
+            |reason, message: String| Condition::new_false("ResolvedRefs", reason, message);
         let kind = reference.kind.as_deref().unwrap_or("Service");
         let group = reference.group.as_deref().unwrap_or_default();
         if (group, kind) != ("", "Service") {

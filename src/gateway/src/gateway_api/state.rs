@@ -132,7 +132,9 @@ impl GatewayState {
                 listener: listener.hostname.clone(),
                 hostname: name.to_owned(),
             };
-            let mut found: Vec<_> = found.filter(|(_, r)| r.attachments.contains(&attachment)).collect();
+            let mut found: Vec<_> = found
+                .filter(|(_, r)| r.attachments.contains(&attachment))
+                .collect();
             found.sort_by_key(|(id, route)| (&route.created, *id));
             found
         };

@@ -63,7 +63,8 @@ impl Canary {
         let weight = self.weight.min(total);
         let share = |group: &[WeightedBackend], weight: u32| {
             let group = group.iter().cloned();
-            group.map(|b| WeightedBackend { weight, ..b })
+            group
+                .map(|b| WeightedBackend { weight, ..b })
                 .collect::<Vec<_>>()
         };
         let mut weighted = main.clone();

@@ -89,7 +89,10 @@ fn fallback<'a>(
 
 impl IngressVirtualHosts {
     fn add(&mut self, ingress_route: &IngressRoute, route: HttpRoute, https_port: u16) {
-        let precedence = ingress_route.ranked.precedence.with_conditions(&route.matches);
+        let precedence = ingress_route
+            .ranked
+            .precedence
+            .with_conditions(&route.matches);
         let is_redirected = match ingress_route.https_redirect {
             HttpsRedirect::Never => false,
             // The redirect stays when the certificate expires, so that passwords are never sent in plain text.
@@ -106,7 +109,10 @@ impl IngressVirtualHosts {
             let headers = &mut forwarded.matches.headers;
             headers.push((FORWARDED_SCHEME_HEADER.into(), scheme));
             self.http.push(RankedRoute {
-                precedence: ingress_route.ranked.precedence.with_conditions(&forwarded.matches),
+                precedence: ingress_route
+                    .ranked
+                    .precedence
+                    .with_conditions(&forwarded.matches),
                 route: forwarded,
             });
         }

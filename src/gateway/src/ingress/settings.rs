@@ -146,7 +146,8 @@ impl Settings {
     /// Parses the annotations of an Ingress. The problems list the annotations that have no effect.
     pub fn read(annotations: &BTreeMap<String, String>) -> (Settings, Vec<Problem>) {
         let nginx_annotations = annotations.iter();
-        let nginx_annotations = nginx_annotations.filter_map(|(k, v)| Some((k.strip_prefix(PREFIX)?, v.as_str())));
+        let nginx_annotations =
+            nginx_annotations.filter_map(|(k, v)| Some((k.strip_prefix(PREFIX)?, v.as_str())));
         let mut r = AnnotationReader {
             left: nginx_annotations.collect(),
             problems: Vec::new(),

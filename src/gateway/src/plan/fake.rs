@@ -270,9 +270,17 @@ fn describe(route: &HttpRoute, path: &str) -> String {
                     Some(PathRewrite::Full(full)) => full.clone(),
                     _ => path.to_owned(),
                 };
-                return format!("{} {}://{}{path}", r.status, target(&r.scheme), target(&r.hostname));
+                return format!(
+                    "{} {}://{}{path}",
+                    r.status,
+                    target(&r.scheme),
+                    target(&r.hostname)
+                );
             }
-            Filter::Rewrite { hostname, path: target } => {
+            Filter::Rewrite {
+                hostname,
+                path: target,
+            } => {
                 let hostname = hostname.iter().map(|h| format!("host={h} "));
                 let hostname: String = hostname.collect();
                 match (target, &route.matches.path) {

@@ -150,10 +150,13 @@ impl EndpointSet {
             .iter()
             .filter(|e| !tried.contains(&e.address))
             .collect();
-        let healthy: Vec<&Arc<Endpoint>> =
-            left.iter().copied().filter(|e| !e.is_avoided()).collect();
+        let healthy: Vec<&Arc<Endpoint>> = untried
+            .iter()
+            .copied()
+            .filter(|e| !e.is_avoided())
+            .collect();
         if !healthy.is_empty() {
-            left = healthy;
+            untried = healthy;
         }
         let chosen = untried.get(random.random_range(0..untried.len().max(1)))?;
         Some(chosen.activate())

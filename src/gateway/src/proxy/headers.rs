@@ -63,8 +63,9 @@ impl ClientHeaders {
         host: &HeaderValue,
         client: IpAddr,
     ) {
-        let reported =
-            |name: HeaderName, fallback: &HeaderValue| headers.get(name).unwrap_or(fallback).clone();
+        let reported = |name: HeaderName, fallback: &HeaderValue| {
+            headers.get(name).unwrap_or(fallback).clone()
+        };
         let original = ClientHeaders {
             address: value(&client.to_string()),
             port: reported(FORWARDED_PORT, &self.port),

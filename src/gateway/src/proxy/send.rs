@@ -191,7 +191,10 @@ pub(crate) async fn send(
             Ok(mut received) => {
                 let status = received.response.status().as_u16();
                 if retries_left == 0 || !policy.statuses.contains(&status) || !outgoing.restore() {
-                    let cookie = endpoints.cookie.as_ref().filter(|_| cookie_endpoint != Some(address));
+                    let cookie = endpoints
+                        .cookie
+                        .as_ref()
+                        .filter(|_| cookie_endpoint != Some(address));
                     received.cookie = cookie
                         .and_then(|name| affinity_cookie(name, &received.active.0.cookie_value));
                     return Ok(received);
@@ -332,7 +335,7 @@ async fn within<T>(
     };
     let (mut response, mut remaining) = (pin!(response), timeout);
     loop {
-        let Some(deadline) = Instant::now().checked_add(left) else {
+        let Some(deadline) = Instant::now().checked_add(remaining) else {
             return Ok(response.await);
         };
         let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));

@@ -68,7 +68,10 @@ fn checksum(flags: u16) -> TunnelChecksum {
 }
 
 /// Reads the key of a destination. Kernels before 3.18 omit its family, which then is the service's.
-pub(crate) fn read_key(attributes: Value<'_>, service_family: Family) -> Result<SocketAddr, Malformed> {
+pub(crate) fn read_key(
+    attributes: Value<'_>,
+    service_family: Family,
+) -> Result<SocketAddr, Malformed> {
     let (mut af, mut addr, mut port) = (service_family, None, None);
     for a in attributes.attributes() {
         let (kind, value) = a?;
@@ -86,7 +89,10 @@ pub(crate) fn read_key(attributes: Value<'_>, service_family: Family) -> Result<
 }
 
 /// Reads a destination.
-pub(crate) fn read(attributes: Value<'_>, service_family: Family) -> Result<Destination, Malformed> {
+pub(crate) fn read(
+    attributes: Value<'_>,
+    service_family: Family,
+) -> Result<Destination, Malformed> {
     let mut destination = Destination::new(read_key(attributes, service_family)?);
     let (mut method, mut kind, mut port, mut flags) = (MASQ, IPIP, 0, 0);
     for a in attributes.attributes() {

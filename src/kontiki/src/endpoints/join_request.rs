@@ -146,8 +146,12 @@ pub(super) fn check(
             conflicts.join("; ")
         )));
     }
-    let is_same_machine = |member: &MemberStatus| request.node_id.as_deref() == Some(hex(member.id).as_str());
-    for member in members.iter().filter(|member| member.healthy && !is_same_machine(member)) {
+    let is_same_machine =
+        |member: &MemberStatus| request.node_id.as_deref() == Some(hex(member.id).as_str());
+    for member in members
+        .iter()
+        .filter(|member| member.healthy && !is_same_machine(member))
+    {
         let (name, address) = (&member.member.name, &member.member.address);
         let (same_name, same_address) = (*name == request.name, *address == request.peer_address);
         if !same_name && !same_address {
@@ -186,7 +190,10 @@ pub(super) fn check(
         );
         return Err(ApiError::bad_request(message));
     }
-    Ok(others.iter().map(|member| member.member.address.clone()).collect())
+    Ok(others
+        .iter()
+        .map(|member| member.member.address.clone())
+        .collect())
 }
 
 /// Whether masters with these versions, as in `v1.36.2+kontiki0.1.0`, may form a cluster.

@@ -215,7 +215,9 @@ async fn until_ready(
     while start.elapsed() < UPGRADE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
         // The machine does not respond while it boots.
-        let Ok(current) = status().await else { continue };
+        let Ok(current) = status().await else {
+            continue;
+        };
         if current.boot_id == before.boot_id {
             continue;
         }

@@ -46,7 +46,9 @@ pub(crate) async fn restore(
     .await
     .with_context(|| location.clone())?;
     let Some(section) = section.await? else {
-        bail!("{location} does not hold the cluster's keys: it was not taken by `kontiki snapshot`");
+        bail!(
+            "{location} does not hold the cluster's keys: it was not taken by `kontiki snapshot`"
+        );
     };
     let requested = ClusterSettings::requested(options, config);
     let conflicts = section.settings.conflicts(&requested);

@@ -276,9 +276,9 @@ fn value(signal: &str, text: &str, setting: &str) -> Result<ThresholdValue, Thre
         ));
     }
     match text.parse::<Quantity>() {
-        Ok(q) if q.is_negative() => {
-            error(format!("eviction {setting} {signal} must be positive: {text}"))
-        }
+        Ok(q) if q.is_negative() => error(format!(
+            "eviction {setting} {signal} must be positive: {text}"
+        )),
         Ok(q) => Ok(ThresholdValue::Quantity(q.units())),
         Err(e) => error(format!("eviction {setting} {signal}: {e}")),
     }

@@ -126,7 +126,8 @@ impl CpuTopology {
             let free_threads: CpuSet = core.intersection(free).copied().collect();
             (free_threads.len() == core.len(), free_threads)
         });
-        let (free_cores, partly_used): (Vec<_>, Vec<_>) = cores.partition(|(is_whole, _)| *is_whole);
+        let (free_cores, partly_used): (Vec<_>, Vec<_>) =
+            cores.partition(|(is_whole, _)| *is_whole);
         let mut taken = CpuSet::new();
         let mut unused_cores = Vec::new();
         for (_, core) in free_cores {

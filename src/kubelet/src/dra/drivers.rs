@@ -140,7 +140,8 @@ impl DraDrivers {
             .filter(|s| s.spec.driver == driver)
             .map(|s| &s.metadata)
         {
-            let options = DeleteOptions::for_uid(&metadata.uid).at_revision(&metadata.resource_version);
+            let options =
+                DeleteOptions::for_uid(&metadata.uid).at_revision(&metadata.resource_version);
             let deleted = self
                 .client
                 .delete(known::resourceslices(), "", &metadata.name, &options);

@@ -23,7 +23,13 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let root = rustix::fs::open(volume, flags | OFlags::DIRECTORY, Mode::empty())?;
     let resolve_flags = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let path_fd = File::from(rustix::fs::openat2(root, path, flags, Mode::empty(), resolve_flags)?);
+    let path_fd = File::from(rustix::fs::openat2(
+        root,
+        path,
+        flags,
+        Mode::empty(),
+        resolve_flags,
+    )?);
     if !path_fd.metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }

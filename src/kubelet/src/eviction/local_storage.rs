@@ -71,10 +71,13 @@ pub fn violation(
     let exceeds = |used: DiskUsage, limit: Quantity| {
         i64::try_from(used.bytes).unwrap_or(i64::MAX) > limit.units()
     };
-    let usage_of =
-        |by_name: &HashMap<String, DiskUsage>, name: &str| by_name.get(name).copied().unwrap_or_default();
+    let usage_of = |by_name: &HashMap<String, DiskUsage>, name: &str| {
+        by_name.get(name).copied().unwrap_or_default()
+    };
     for (name, volume) in disk_volumes(pod) {
-        if let Some(limit) = size_limit(volume).filter(|l| exceeds(usage_of(&usage.volumes, name), *l)) {
+        if let Some(limit) =
+            size_limit(volume).filter(|l| exceeds(usage_of(&usage.volumes, name), *l))
+        {
             return Some(Violation {
                 signal: "emptydirfs.limit",
                 message: format!(

@@ -175,7 +175,10 @@ impl Rewriter {
         let block_start = FRAME_HEADER_BYTES
             + usize::from(has_flag(FLAG_PADDED))
             + usize::from(has_flag(FLAG_PRIORITY)) * PRIORITY_BYTES;
-        if matches!(kind, HEADERS | CONTINUATION) && offset >= block_start && offset + self.padding_bytes < end {
+        if matches!(kind, HEADERS | CONTINUATION)
+            && offset >= block_start
+            && offset + self.padding_bytes < end
+        {
             self.next = self.next.advance(byte);
         }
         self.frame_read = (offset + 1) % end;

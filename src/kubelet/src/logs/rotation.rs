@@ -188,7 +188,8 @@ async fn rotate_all(
     pods: &dyn PodLister,
 ) -> Result<Duration, RuntimeError> {
     let scan_root = root.to_owned();
-    let dirs = match tokio::task::spawn_blocking(move || scan(&scan_root, SystemTime::now())).await {
+    let dirs = match tokio::task::spawn_blocking(move || scan(&scan_root, SystemTime::now())).await
+    {
         Ok(Ok(dirs)) => dirs,
         Ok(Err(e)) => {
             tracing::warn!(dir = %root.display(), error = %e, "cannot list the logs");

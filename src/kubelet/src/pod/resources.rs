@@ -291,7 +291,10 @@ pub fn container_resources(
         .requests
         .get("cpu")
         .map(JsonQuantity::quantity);
-    let request = explicit_request.map(Quantity::millis).or(limit).unwrap_or(0);
+    let request = explicit_request
+        .map(Quantity::millis)
+        .or(limit)
+        .unwrap_or(0);
     let quota = limit.map_or(0, quota_of_millis);
     cri::LinuxContainerResources {
         cpu_shares: milli_cpu_to_shares(request),

@@ -94,7 +94,11 @@ impl PodWorkers {
                 &state.runtime.features,
             )
         };
-        let early_rejection = inner.health.borrow().rejection(pod).or_else(security_rejection);
+        let early_rejection = inner
+            .health
+            .borrow()
+            .rejection(pod)
+            .or_else(security_rejection);
         let mut victims = Vec::new();
         let reject = |others: &[Arc<Pod>]| {
             early_rejection

@@ -56,7 +56,12 @@ impl PodWorkers {
     }
 
     /// Fails a pod and stops its containers.
-    pub(crate) fn terminate(&self, uid: &str, reason: StatusReason, termination: ForcedTermination) {
+    pub(crate) fn terminate(
+        &self,
+        uid: &str,
+        reason: StatusReason,
+        termination: ForcedTermination,
+    ) {
         let Some(state) = self.0.states.get(uid) else {
             return;
         };

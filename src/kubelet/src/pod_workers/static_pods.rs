@@ -83,7 +83,9 @@ impl PodWorkers {
                     tracing::error!(manifest = %path, error, "a static pod has no valid manifest");
                     let message = format!("Error validating the pod of {path}, ignoring: {error}");
                     let node_ref = ObjectRef::node(&inner.config.node_name);
-                    inner.recorder.warning(node_ref, "FailedValidation", message);
+                    inner
+                        .recorder
+                        .warning(node_ref, "FailedValidation", message);
                 }
             }
             Err(e) => {

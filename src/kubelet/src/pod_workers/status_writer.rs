@@ -30,8 +30,8 @@ impl PodWorkers {
     pub(super) fn back_off_image_pulls(&self, state: &mut PodState, pod: &Pod, now: Timestamp) {
         for (name, c) in &mut state.containers {
             let Some(start) = &mut c.start else { continue };
-            let is_waiting =
-                after(start.failure.at, ERR_IMAGE_PULL_SHOWN_FOR) <= now && start.failure.retry_at > now;
+            let is_waiting = after(start.failure.at, ERR_IMAGE_PULL_SHOWN_FOR) <= now
+                && start.failure.retry_at > now;
             let Some(image) = &start.image else { continue };
             if !is_waiting || !is_pull_failure(&start.reason.reason) {
                 continue;

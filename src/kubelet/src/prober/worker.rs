@@ -165,7 +165,9 @@ impl ProbeWorker {
             // As upstream, the result is discarded: an outage of the runtime must not restart healthy containers.
             if let Err(ActionError::NotExecuted(e)) = &result {
                 let message = format!("{kind} probe errored and resulted in unknown state: {e}");
-                self.prober.recorder.warning(object_ref(), "Unhealthy", message);
+                self.prober
+                    .recorder
+                    .warning(object_ref(), "Unhealthy", message);
                 continue;
             }
             self.prober.metrics.record(
@@ -177,7 +179,9 @@ impl ProbeWorker {
             );
             if let Err(e) = &result {
                 let message = format!("{kind} probe failed: {e}");
-                self.prober.recorder.warning(object_ref(), "Unhealthy", message);
+                self.prober
+                    .recorder
+                    .warning(object_ref(), "Unhealthy", message);
             }
             if let Some(success) = counter.add(result.is_ok()) {
                 self.prober.update(&self.id, |r| update(r, success));

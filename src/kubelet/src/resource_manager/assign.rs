@@ -136,7 +136,10 @@ impl ResourceManager {
         });
         Ok(Pools {
             cpus: self.cpus.as_ref().map(|machine| machine.pool(&cpus)),
-            memory: self.memory.as_ref().map(|machine| MemoryPool::new(machine, blocks)),
+            memory: self
+                .memory
+                .as_ref()
+                .map(|machine| MemoryPool::new(machine, blocks)),
             devices: devices.collect(),
         })
     }

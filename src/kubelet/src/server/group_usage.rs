@@ -56,7 +56,12 @@ impl CgroupSample {
         cri_labels: &HashMap<String, String>,
         usage: CgroupUsage,
     ) -> CgroupSample {
-        let label = |k: &str| cri_labels.get(k).map(|v| escape_label_value(v)).unwrap_or_default();
+        let label = |k: &str| {
+            cri_labels
+                .get(k)
+                .map(|v| escape_label_value(v))
+                .unwrap_or_default()
+        };
         let container = match scope {
             CgroupScope::Container => label(CONTAINER_NAME_LABEL),
             _ => String::new(),
@@ -169,23 +174,24 @@ impl StatsSources {
             ));
         }
         let mut pod_cgroups: HashMap<String, String> = HashMap::new();
-        let mut sample_pod_cgroup = |labels: &HashMap<String, String>, out: &mut Vec<CgroupSample>| {
-            let uid = labels.get(POD_UID_LABEL)?;
-            if let Some(known) = pod_cgroups.get(uid) {
-                return Some(known.clone());
-            }
-            let mut candidates = pod_cgroup_candidates(&self.cgroup_root, uid).into_iter();
-            let (id, usage) =
-                candidates.find_map(|g| Some((g.clone(), self.cgroups.usage(&g)?)))?;
-            out.push(CgroupSample::new(
-                CgroupScope::Pod,
-                [&id, "", ""],
-                labels,
-                usage,
-            ));
-            pod_cgroups.insert(uid.clone(), id.clone());
-            Some(id)
-        };
+        let mut sample_pod_cgroup =
+            |labels: &HashMap<String, String>, out: &mut Vec<CgroupSample>| {
+                let uid = labels.get(POD_UID_LABEL)?;
+                if let Some(known) = pod_cgroups.get(uid) {
+                    return Some(known.clone());
+                }
+                let mut candidates = pod_cgroup_candidates(&self.cgroup_root, uid).into_iter();
+                let (id, usage) =
+                    candidates.find_map(|g| Some((g.clone(), self.cgroups.usage(&g)?)))?;
+                out.push(CgroupSample::new(
+                    CgroupScope::Pod,
+                    [&id, "", ""],
+                    labels,
+                    usage,
+                ));
+                pod_cgroups.insert(uid.clone(), id.clone());
+                Some(id)
+            };
         for s in sandboxes {
             let Some(pod_cgroup) = sample_pod_cgroup(&s.labels, &mut out) else {
                 continue;

@@ -122,9 +122,9 @@ pub(super) async fn handle(
         }
         [] => {}
         [file_path] if file_path.contains('/') => {
-            return open(dir, file_path)
-                .map(file)
-                .map_err(|e| ApiError::bad_request(format!("query: Invalid value: {file_path:?}: {e}")));
+            return open(dir, file_path).map(file).map_err(|e| {
+                ApiError::bad_request(format!("query: Invalid value: {file_path:?}: {e}"))
+            });
         }
         _ => return services(dir, &queried, query).await,
     }

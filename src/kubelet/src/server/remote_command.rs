@@ -112,7 +112,11 @@ pub(super) async fn run(
         RequestedStreams { stderr: true, .. } => channels::STDERR,
         _ => channels::ERROR,
     };
-    if to_client.send(protocol.message(first_channel, b"")).await.is_err() {
+    if to_client
+        .send(protocol.message(first_channel, b""))
+        .await
+        .is_err()
+    {
         return;
     }
     let (pings, pinged) = mpsc::channel(PINGS_MAX);

@@ -157,7 +157,10 @@ impl Decoder for Codec {
             return Ok(None);
         };
         let (first_word, second_word) = (head.get_u32(), head.get_u32());
-        let (flags, length) = ((second_word >> 24) as u8, (second_word & 0xff_ffff) as usize);
+        let (flags, length) = (
+            (second_word >> 24) as u8,
+            (second_word & 0xff_ffff) as usize,
+        );
         if length > FRAME_BYTES_MAX {
             return Err(invalid("a SPDY frame is too large"));
         }

@@ -250,7 +250,10 @@ fn timed(nanos: i64, pairs: &[(&str, Option<u64>)]) -> Value {
     v
 }
 
-fn sum(containers: &[&ContainerUsage], value_of: impl Fn(&ContainerUsage) -> Option<u64>) -> Option<u64> {
+fn sum(
+    containers: &[&ContainerUsage],
+    value_of: impl Fn(&ContainerUsage) -> Option<u64>,
+) -> Option<u64> {
     containers.iter().map(|u| value_of(u)).sum()
 }
 

@@ -41,7 +41,8 @@ pub(super) fn add_cgroup_stats(summary: &mut Value, node: &StatsSources, groups:
     let processes = node.host.processes();
     summary["node"]["rlimit"] =
         json!({"time": time, "maxpid": processes.max, "curproc": processes.running});
-    let swap_of = |group: &CgroupSample| swap(&time, group.usage.swap_bytes, group.usage.swap_limit_bytes);
+    let swap_of =
+        |group: &CgroupSample| swap(&time, group.usage.swap_bytes, group.usage.swap_limit_bytes);
     for pod in items(summary, "pods") {
         let [namespace, name] = ["namespace", "name"].map(|k| text(pod, &["podRef", k]).to_owned());
         for group in groups

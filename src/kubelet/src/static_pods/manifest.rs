@@ -186,7 +186,10 @@ fn complete_and_validate(pod: &mut Value, source: ManifestSource<'_>) -> Result<
     // The name and the namespace become parts of paths on this node.
     let name = strategy.validate_name(object::name(pod), false);
     let mut errors: Vec<String> = field_errors("metadata.name", name).collect();
-    errors.extend(field_errors("metadata.namespace", names::dns1123_label(&namespace)));
+    errors.extend(field_errors(
+        "metadata.namespace",
+        names::dns1123_label(&namespace),
+    ));
     errors.extend(strategy.validate(&cx, pod).iter().map(ToString::to_string));
     if !errors.is_empty() {
         return Err(ManifestError::Invalid(errors.join(", ")));

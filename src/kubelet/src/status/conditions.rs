@@ -23,7 +23,8 @@ pub(super) fn conditions(
     let spec = &input.pod.spec;
     let is_completed = matches!(phase, "Succeeded" | "Failed");
     let names_without = |statuses: &[Value], holds: &dyn Fn(&Value) -> bool| -> Vec<String> {
-        statuses.iter()
+        statuses
+            .iter()
             .filter(|s| !holds(s))
             .map(|s| kontiki_api::object::text(s, &["name"]).to_owned())
             .collect()

@@ -163,7 +163,8 @@ impl FakeDriver {
     fn unstage(&self, request: &v1::NodeUnstageVolumeRequest) {
         let (mut state, volume) = (self.state.lock(), &request.volume_id);
         if state.targets.values().any(|id| id == volume) {
-            state.violations
+            state
+                .violations
                 .push(format!("{volume} was unstaged while it was published"));
         }
         let staging = self.path(&request.staging_target_path);

@@ -88,7 +88,12 @@ impl TestKubelet {
     }
 
     /// Waits until the status of a pod matches.
-    pub(crate) async fn wait(&self, name: &str, description: &str, is_expected: impl Fn(&Value) -> bool) {
+    pub(crate) async fn wait(
+        &self,
+        name: &str,
+        description: &str,
+        is_expected: impl Fn(&Value) -> bool,
+    ) {
         let wanted = |pods: &[Value]| {
             let has_name = |p: &&Value| p["metadata"]["name"] == name;
             pods.iter()

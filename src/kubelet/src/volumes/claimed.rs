@@ -332,7 +332,9 @@ impl Volumes {
         let mut patch = json!({"metadata": {"resourceVersion": metadata.resource_version}});
         patch["status"] = status;
         let key = (&*metadata.namespace, &*metadata.name);
-        let patched = self.client.patch(resource, key, "status", PatchKind::Merge, &patch);
+        let patched = self
+            .client
+            .patch(resource, key, "status", PatchKind::Merge, &patch);
         let patched = patched.await.map(drop);
         patched.map_err(|e| VolumeError::Api("the status of the claim", e))
     }

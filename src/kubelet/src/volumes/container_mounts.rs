@@ -22,9 +22,9 @@ pub(super) fn mounts(
 ) -> Result<Vec<cri::Mount>, VolumeError> {
     let mut out = Vec::new();
     for (index, mount) in container.volume_mounts.iter().enumerate() {
-        let base = paths
-            .get(&mount.name)
-            .ok_or_else(|| VolumeError::Missing(format!("volume {:?} is not mounted", mount.name)))?;
+        let base = paths.get(&mount.name).ok_or_else(|| {
+            VolumeError::Missing(format!("volume {:?} is not mounted", mount.name))
+        })?;
         let volume = pod.spec.volumes.iter().find(|v| v.name == mount.name);
         let source = volume.map(|v| &v.source);
         let host_path = match sub_path(mount, env)? {

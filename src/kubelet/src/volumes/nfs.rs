@@ -91,7 +91,8 @@ impl NfsPlugin {
             // Not `spawn_blocking`: the async runtime would wait for such a thread when the process exits.
             let thread = std::thread::Builder::new().spawn(move || {
                 let _attempt = attempt;
-                let created = resolve(&server).and_then(|each_option| plan.create(&export, &each_option));
+                let created =
+                    resolve(&server).and_then(|each_option| plan.create(&export, &each_option));
                 let _abandoned = sender.send(created);
             });
             thread.map_err(|e| format!("cannot start a thread: {e}"))?;

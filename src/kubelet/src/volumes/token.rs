@@ -80,7 +80,8 @@ impl TokenCache {
         match (self.request(pod, audience, seconds).await, cached) {
             (Ok(token), _) => {
                 let validity = Duration::from_secs(u64::try_from(seconds).unwrap_or(3600));
-                let renew_after = (validity * u32::try_from(RENEW_AFTER_PERCENT).unwrap_or(80) / 100)
+                let renew_after = (validity * u32::try_from(RENEW_AFTER_PERCENT).unwrap_or(80)
+                    / 100)
                     .min(RENEW_AFTER_MAX);
                 let mut tokens = self.tokens.lock();
                 if tokens.len() >= CACHED_MAX {

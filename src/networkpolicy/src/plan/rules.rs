@@ -120,13 +120,19 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
         for rule in rules {
             command("add", "rule", &format!("{drop} {rule}"));
         }
-        command("add", "rule", &format!("{check} {ip} {pod_field} vmap @{pods}"));
+        command(
+            "add",
+            "rule",
+            &format!("{check} {ip} {pod_field} vmap @{pods}"),
+        );
         if let Some(range) = options.pod_range {
             // The node has addresses in the range, too.
             command(
                 "add",
                 "rule",
-                &format!("{check} {ip} {pod_field} {range} fib {pod_field} type != local goto {drop}"),
+                &format!(
+                    "{check} {ip} {pod_field} {range} fib {pod_field} type != local goto {drop}"
+                ),
             );
         }
         if (family, direction) == (IpFamily::V4, Direction::Ingress) {
@@ -195,7 +201,8 @@ pub(super) fn chain_rules(
                 let blocks = peers.blocks.text(|n| family.address(n).to_string());
                 let blocks = (!blocks.is_empty()).then(|| format!("{{ {} }}", blocks.join(", ")));
                 let both = pods.into_iter().chain(blocks);
-                both.map(|set| format!("{ip} {peer_field} {set} ")).collect()
+                both.map(|set| format!("{ip} {peer_field} {set} "))
+                    .collect()
             }
         };
         let ports = match ports {

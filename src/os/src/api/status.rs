@@ -44,7 +44,9 @@ fn memory_bytes(text: &str, name: &str) -> u64 {
 
 /// Total and available bytes of the file system that is mounted here; zeros if none is.
 fn disk_space(mount_point: &Path) -> (u64, u64) {
-    let is_mounted = KernelMounts.is_mounted(mount_point).is_ok_and(|mounted| mounted);
+    let is_mounted = KernelMounts
+        .is_mounted(mount_point)
+        .is_ok_and(|mounted| mounted);
     let space = is_mounted
         .then(|| rustix::fs::statvfs(mount_point).ok())
         .flatten();

@@ -82,7 +82,8 @@ pub(super) fn negotiate(
     let has_capability = |matches: fn(&Capability) -> bool| open.capabilities.iter().any(matches);
     // A router that names no family has IPv4.
     let has_family = open.capabilities.contains(&unicast(next_hop.family()))
-        || (next_hop.is_ipv4() && !has_capability(|c| matches!(c, Capability::MultiProtocol { .. })));
+        || (next_hop.is_ipv4()
+            && !has_capability(|c| matches!(c, Capability::MultiProtocol { .. })));
     let is_internal = peer.asn == local.asn;
     let subcode = if open.version != VERSION {
         open_subcode::UNSUPPORTED_VERSION

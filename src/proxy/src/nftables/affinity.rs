@@ -77,7 +77,10 @@ fn choose_endpoint(
     for (i, endpoint) in endpoints.iter().enumerate() {
         let chain = identifier(&format!("ep-{frontend}/{}/{}", endpoint.ip, endpoint.port));
         // The name includes the timeout, because the timeout of an existing set cannot be changed.
-        let set = identifier(&format!("aff-{seconds}-{frontend}/{}/{}", endpoint.ip, endpoint.port));
+        let set = identifier(&format!(
+            "aff-{seconds}-{frontend}/{}/{}",
+            endpoint.ip, endpoint.port
+        ));
         let dnat = format!(
             "meta l4proto {protocol} dnat to {}",
             SocketAddr::new(endpoint.ip, endpoint.port)

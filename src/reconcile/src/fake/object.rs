@@ -10,7 +10,11 @@ use crate::api::PatchKind;
 const GRACE_SECONDS_DEFAULT: i64 = 30;
 
 /// Compares the uid and resourceVersion in a body with those of the object.
-pub(super) fn check_preconditions(resource: &Resource, old: &Value, body: &Value) -> Result<(), ApiError> {
+pub(super) fn check_preconditions(
+    resource: &Resource,
+    old: &Value,
+    body: &Value,
+) -> Result<(), ApiError> {
     for (field, label) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
         let (expected, actual) = (
             read::text(body, &["metadata", field]),
@@ -57,7 +61,10 @@ pub(super) fn patch(kind: PatchKind, old: &Value, body: &[u8]) -> Result<Value, 
             if let Some(Value::Array(changed)) = changed {
                 let mut conditions = read::list(old, &["status", "conditions"]).to_vec();
                 for condition in changed {
-                    match conditions.iter_mut().find(|c| c["type"] == condition["type"]) {
+                    match conditions
+                        .iter_mut()
+                        .find(|c| c["type"] == condition["type"])
+                    {
                         Some(existing) => json_patch::merge(existing, &condition),
                         None => conditions.push(condition),
                     }
@@ -160,7 +167,12 @@ pub(super) fn bind(
 }
 
 /// Sets the deletion timestamp, with the finalizers and the grace period that the kind and the options require.
-pub(super) fn mark_deleted(resource: &Resource, old: &Value, options: &Value, now: Timestamp) -> Value {
+pub(super) fn mark_deleted(
+    resource: &Resource,
+    old: &Value,
+    options: &Value,
+    now: Timestamp,
+) -> Value {
     let mut new = old.clone();
     let policy = read::text(options, &["propagationPolicy"]);
     for (name, wanted) in [

@@ -190,7 +190,10 @@ impl<V: View> Informer<V> {
                 WatchEvent::Deleted(b) => {
                     let identity = ObjectIdentity::from_json(&b);
                     let deleted_revision = identity.resource_version.parse().unwrap_or(0);
-                    self.apply_watched_deletion(&(identity.namespace, identity.name), deleted_revision);
+                    self.apply_watched_deletion(
+                        &(identity.namespace, identity.name),
+                        deleted_revision,
+                    );
                     *revision = identity.resource_version;
                 }
                 WatchEvent::Bookmark(r) => {

@@ -98,7 +98,10 @@ impl Strategy for AdmissionPolicyBinding {
         row_with_name_and_age(
             object,
             now,
-            [text(object, &["spec", "policyName"]).into(), param_ref.into()],
+            [
+                text(object, &["spec", "policyName"]).into(),
+                param_ref.into(),
+            ],
         )
     }
 }

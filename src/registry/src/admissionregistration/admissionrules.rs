@@ -40,7 +40,13 @@ pub(crate) fn validate_match_criteria(errors: &mut Errors, at: &Path, criteria: 
 }
 
 /// Validates that the field, if set, has one of the known values.
-pub(crate) fn validate_enum(errors: &mut Errors, at: &Path, parent: &Value, key: &str, known: &[&str]) {
+pub(crate) fn validate_enum(
+    errors: &mut Errors,
+    at: &Path,
+    parent: &Value,
+    key: &str,
+    known: &[&str],
+) {
     let value = text(parent, &[key]);
     if !value.is_empty() && !known.contains(&value) {
         errors.push(not_supported(&at.child(key), value, known));
@@ -140,14 +146,20 @@ pub(crate) fn validate_match_conditions(
     mut check: impl FnMut(&Path, &str) -> Option<Error>,
 ) {
     let mut seen = HashSet::new();
-    let (conditions, at) = (list(parent, &["matchConditions"]), at.child("matchConditions"));
+    let (conditions, at) = (
+        list(parent, &["matchConditions"]),
+        at.child("matchConditions"),
+    );
     if conditions.len() > MATCH_CONDITIONS_MAX {
         let (count, max) = (conditions.len(), MATCH_CONDITIONS_MAX);
         errors.push(Error::too_many(&at, count, max));
     }
     for (i, condition) in conditions.iter().enumerate() {
         let at = at.index(i);
-        let (expression, path) = (text(condition, &["expression"]).trim(), at.child("expression"));
+        let (expression, path) = (
+            text(condition, &["expression"]).trim(),
+            at.child("expression"),
+        );
         if expression.is_empty() {
             errors.push(Error::required(&path, ""));
         } else if i < MATCH_CONDITIONS_MAX {

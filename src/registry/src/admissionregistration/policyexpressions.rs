@@ -78,7 +78,11 @@ impl Compiler {
         result_types: &[Type],
     ) -> Expression {
         let program = match Program::compile(environment, source) {
-            Ok(program) if result_types.is_empty() || result_types.contains(program.result_type()) => Ok(program),
+            Ok(program)
+                if result_types.is_empty() || result_types.contains(program.result_type()) =>
+            {
+                Ok(program)
+            }
             Ok(program) => Err(wrong_type(result_types, program.result_type())),
             Err(errors) => Err(format!("compilation failed: {errors}")),
         };
@@ -147,7 +151,8 @@ impl PolicyExpressions {
         let conditions = conditions.collect();
         let mut variables = Vec::new();
         for (variable, at) in items("variables") {
-            let expression = compiler.compile(&for_steps, source_at(variable, "expression", &at), &[]);
+            let expression =
+                compiler.compile(&for_steps, source_at(variable, "expression", &at), &[]);
             let name = format!("variables.{}", text(variable, &["name"]));
             for environment in [&mut for_steps, &mut for_messages] {
                 declare(environment, &name, expression.program.as_ref().ok());
@@ -163,7 +168,11 @@ impl PolicyExpressions {
                 expression: compiler.compile(&for_steps, source_at("expression"), &[Type::Bool]),
                 message: text(validation, &["message"]).trim().to_owned(),
                 message_expression: has_message.then(|| {
-                    compiler.compile(&for_messages, source_at("messageExpression"), &[Type::String])
+                    compiler.compile(
+                        &for_messages,
+                        source_at("messageExpression"),
+                        &[Type::String],
+                    )
                 }),
                 reason: text(validation, &["reason"]).to_owned(),
             });

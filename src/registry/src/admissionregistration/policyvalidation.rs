@@ -145,7 +145,12 @@ pub(super) fn validate_variables(
             let why = "must be a valid CEL identifier";
             errors.push(Error::invalid(&name_at, name, why));
         }
-        validate_expression(errors, (&at, variable, "expression"), MISSING, compile_errors);
+        validate_expression(
+            errors,
+            (&at, variable, "expression"),
+            MISSING,
+            compile_errors,
+        );
     }
 }
 
@@ -158,7 +163,12 @@ pub(super) fn validate_validations(
     const MISSING: &str = "expression is not specified";
     for (i, validation) in validations.iter().enumerate() {
         let at = at.index(i);
-        validate_expression(errors, (&at, validation, "expression"), MISSING, compile_errors);
+        validate_expression(
+            errors,
+            (&at, validation, "expression"),
+            MISSING,
+            compile_errors,
+        );
         let blank = |key: &str| {
             let value = text(validation, &[key]);
             let is_blank = !value.is_empty() && value.trim().is_empty();
@@ -206,7 +216,12 @@ pub(super) fn validate_annotations(
             let why = format!("must not exceed {ANNOTATION_EXPRESSION_BYTES_MAX} bytes in length");
             errors.push(Error::required(&at.child("valueExpression"), why));
         } else {
-            validate_expression(errors, (&at, annotation, "valueExpression"), MISSING, compile_errors);
+            validate_expression(
+                errors,
+                (&at, annotation, "valueExpression"),
+                MISSING,
+                compile_errors,
+            );
         }
         if !seen.insert(key) {
             errors.push(Error::duplicate(&key_at, key));

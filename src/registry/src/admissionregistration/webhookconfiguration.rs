@@ -117,7 +117,8 @@ fn validate_webhook(errors: &mut Errors, at: &Path, webhook: &Value) {
         let why = "must specify one of None, NoneOnDryRun";
         errors.push(Error::required(&at.child("sideEffects"), why));
     }
-    if let Some(t) = int(webhook, &["timeoutSeconds"]).filter(|t| !(1..=TIMEOUT_MAX_SECONDS).contains(t))
+    if let Some(t) =
+        int(webhook, &["timeoutSeconds"]).filter(|t| !(1..=TIMEOUT_MAX_SECONDS).contains(t))
     {
         let why = format!("the timeout value must be between 1 and {TIMEOUT_MAX_SECONDS} seconds");
         errors.push(Error::invalid(&at.child("timeoutSeconds"), t, why));

@@ -190,7 +190,9 @@ fn generate_selector(object: &mut Value) {
         labels.insert(key.into(), value.as_str().into());
     }
     let selected = map_mut(object, &["spec", "selector", "matchLabels"]);
-    selected.entry(CONTROLLER_UID).or_insert_with(|| job_uid.into());
+    selected
+        .entry(CONTROLLER_UID)
+        .or_insert_with(|| job_uid.into());
 }
 
 fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {

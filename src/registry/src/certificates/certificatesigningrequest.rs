@@ -124,7 +124,9 @@ impl Strategy for CertificateSigningRequest {
             age(object, now),
             text(object, &["spec", "signerName"]).into(),
             text(object, &["spec", "username"]).into(),
-            lifetime_seconds.map_or("<none>".into(), human_duration).into(),
+            lifetime_seconds
+                .map_or("<none>".into(), human_duration)
+                .into(),
             condition_summary(object).into(),
         ]
     }
@@ -141,7 +143,11 @@ fn condition_summary(object: &Value) -> String {
     } else {
         "Pending"
     };
-    let failed = if has_condition("Failed") { ",Failed" } else { "" };
+    let failed = if has_condition("Failed") {
+        ",Failed"
+    } else {
+        ""
+    };
     let issued = match text(object, &["status", "certificate"]) {
         "" => "",
         _ => ",Issued",

@@ -187,7 +187,9 @@ fn validate_order(errors: &mut Errors, at: &Path, limit: &Value, resource: &str)
         ("default", &max, "default", &default, "max", &max),
     ];
     for (field, reported, low_name, low, high_name, high) in pairs {
-        let (Some((l, low_text)), Some((h, high_text)), Some((_, reported_text))) = (low, high, reported) else {
+        let (Some((l, low_text)), Some((h, high_text)), Some((_, reported_text))) =
+            (low, high, reported)
+        else {
             continue;
         };
         if l > h {

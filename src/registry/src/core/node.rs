@@ -223,7 +223,11 @@ fn validate_taints(errors: &mut Errors, taints: &[Value]) {
     let mut seen = HashSet::new();
     for (i, taint) in taints.iter().enumerate() {
         let at = at.index(i);
-        let (key, value, effect) = (text(taint, &["key"]), text(taint, &["value"]), text(taint, &["effect"]));
+        let (key, value, effect) = (
+            text(taint, &["key"]),
+            text(taint, &["value"]),
+            text(taint, &["effect"]),
+        );
         add_invalid(errors, &at.child("key"), key, names::qualified_name(key));
         add_invalid(errors, &at.child("value"), value, names::label_value(value));
         if effect.is_empty() {

@@ -323,7 +323,9 @@ fn validate_volume_source(errors: &mut Errors, at: &Path, spec: &Value) {
             "local" if text(source, &["path"]).is_empty() => {
                 errors.push(Error::required(&path.child("path"), ""));
             }
-            "local" => validate_path_no_backsteps(errors, &path.child("path"), text(source, &["path"])),
+            "local" => {
+                validate_path_no_backsteps(errors, &path.child("path"), text(source, &["path"]))
+            }
             _ => {}
         }
     }

@@ -157,7 +157,10 @@ fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value) {
     for (i, s) in subjects.iter().enumerate() {
         validate_subject(errors, &at.child("subjects").index(i), s);
     }
-    let (resources, paths) = (list(rule, &["resourceRules"]), list(rule, &["nonResourceRules"]));
+    let (resources, paths) = (
+        list(rule, &["resourceRules"]),
+        list(rule, &["nonResourceRules"]),
+    );
     if resources.is_empty() && paths.is_empty() {
         let why = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.push(Error::required(at, why));
@@ -199,7 +202,12 @@ fn validate_verbs(errors: &mut Errors, at: &Path, rule: &Value) {
     }
 }
 
-fn validate_names(errors: &mut Errors, at: &Path, rule: &Value, (key, singular, plural): (&str, &str, &str)) {
+fn validate_names(
+    errors: &mut Errors,
+    at: &Path,
+    rule: &Value,
+    (key, singular, plural): (&str, &str, &str),
+) {
     let (at, names) = (at.child(key), list(rule, &[key]));
     if names.is_empty() {
         let why = format!("resource rules must supply at least one {singular}");

@@ -84,7 +84,9 @@ impl Strategy for PriorityLevelConfiguration {
         // 0 is valid, too: the level then has no seats of its own.
         default_value(limited, "nominalConcurrencyShares", SHARES_DEFAULT);
         default_int(limited, "lendablePercent", 0);
-        if let Some(queuing) = object_mut(limited, "limitResponse").and_then(|r| object_mut(r, "queuing")) {
+        if let Some(queuing) =
+            object_mut(limited, "limitResponse").and_then(|r| object_mut(r, "queuing"))
+        {
             for (key, n) in [
                 ("queues", QUEUES_DEFAULT),
                 ("handSize", HAND_DEFAULT),

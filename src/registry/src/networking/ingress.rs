@@ -280,7 +280,10 @@ fn validate_path(errors: &mut Errors, at: &Path, http_path: &Value) {
 }
 
 fn validate_backend(errors: &mut Errors, at: &Path, backend: &Value) {
-    let (service, resource) = (get_field(backend, "service"), get_field(backend, "resource"));
+    let (service, resource) = (
+        get_field(backend, "service"),
+        get_field(backend, "resource"),
+    );
     match (service, resource) {
         (Some(_), Some(_)) => {
             errors.push(Error::invalid(

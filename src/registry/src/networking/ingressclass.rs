@@ -72,7 +72,10 @@ impl Strategy for IngressClass {
                 errors.push(Error::required(&at.child(key), ""));
             }
         }
-        let (scope, namespace) = (text(parameters, &["scope"]), text(parameters, &["namespace"]));
+        let (scope, namespace) = (
+            text(parameters, &["scope"]),
+            text(parameters, &["namespace"]),
+        );
         if !SCOPES.contains(&scope) {
             errors.push(Error::not_supported(&at.child("scope"), scope, &SCOPES));
         } else if scope == "Namespace" && namespace.is_empty() {

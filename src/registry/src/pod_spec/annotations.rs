@@ -70,11 +70,13 @@ pub(crate) fn validate_annotation_changes(errors: &mut Errors, new: &Value, old:
     for (key, _) in
         annotations(old).filter(|(key, _)| annotation_of(old, key) != annotation_of(new, key))
     {
-        let forbidden = protected_kind(key).map(|protected_kind| format!("may not remove or update {protected_kind}"));
+        let forbidden = protected_kind(key)
+            .map(|protected_kind| format!("may not remove or update {protected_kind}"));
         errors.extend(forbidden.map(|why| Error::forbidden(&at.key(key), why)));
     }
     for (key, _) in annotations(new).filter(|(key, _)| annotation_of(old, key).is_none()) {
-        let forbidden = protected_kind(key).map(|protected_kind| format!("may not add {protected_kind}"));
+        let forbidden =
+            protected_kind(key).map(|protected_kind| format!("may not add {protected_kind}"));
         errors.extend(forbidden.map(|why| Error::forbidden(&at.key(key), why)));
     }
 }

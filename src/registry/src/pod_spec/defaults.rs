@@ -201,7 +201,9 @@ fn default_http_get(h: &mut Value) {
 }
 
 fn default_volume(volume: &mut Value) {
-    let Some(m) = volume.as_object_mut() else { return };
+    let Some(m) = volume.as_object_mut() else {
+        return;
+    };
     if !m
         .iter()
         .any(|(key, value)| key != "name" && !value.is_null())
@@ -269,7 +271,8 @@ pub(crate) fn default_volume_source(volume: &mut Value) {
         default_text(s, "storageMode", "ThinProvisioned");
         default_text(s, "fsType", "xfs");
     }
-    if volume.get("emptyDir")
+    if volume
+        .get("emptyDir")
         .is_some_and(|e| text(e, &["medium"]).is_empty())
         && let Some(e) = object_mut(volume, "emptyDir")
     {

@@ -73,7 +73,9 @@ pub(super) fn validate_env_from(errors: &mut Errors, at: &Path, sources: &[Value
         }
         let mut found = 0;
         for key in ["configMapRef", "secretRef"] {
-            let Some(v) = get_field(source, key) else { continue };
+            let Some(v) = get_field(source, key) else {
+                continue;
+            };
             found += 1;
             if text(v, &["name"]).is_empty() {
                 errors.push(Error::required(&at.child(key).child("name"), ""));
@@ -178,7 +180,12 @@ pub(super) fn validate_file_volumes(errors: &mut Errors, at: &Path, env: &[Value
 }
 
 /// Validates a `fieldRef`. `allowed` are the field paths that can be used in this place.
-pub(super) fn validate_field_ref(errors: &mut Errors, at: &Path, reference: &Value, allowed: &[&str]) {
+pub(super) fn validate_field_ref(
+    errors: &mut Errors,
+    at: &Path,
+    reference: &Value,
+    allowed: &[&str],
+) {
     if text(reference, &["apiVersion"]).is_empty() {
         return errors.push(Error::required(&at.child("apiVersion"), ""));
     }
@@ -217,7 +224,12 @@ pub(super) fn validate_field_ref(errors: &mut Errors, at: &Path, reference: &Val
 }
 
 /// Validates a `resourceFieldRef`. In a volume, the reference has to name the container.
-pub(super) fn validate_resource_field_ref(errors: &mut Errors, at: &Path, reference: &Value, is_in_volume: bool) {
+pub(super) fn validate_resource_field_ref(
+    errors: &mut Errors,
+    at: &Path,
+    reference: &Value,
+    is_in_volume: bool,
+) {
     if is_in_volume && text(reference, &["containerName"]).is_empty() {
         return errors.push(Error::required(&at.child("containerName"), ""));
     }

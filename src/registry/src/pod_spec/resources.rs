@@ -242,7 +242,10 @@ fn validate_request_within_limit(
         return;
     };
     let (request_text, limit_text) = (quantity_text(request), quantity_text(limit));
-    let (Ok(request), Ok(limit)) = (request_text.parse::<Quantity>(), limit_text.parse::<Quantity>()) else {
+    let (Ok(request), Ok(limit)) = (
+        request_text.parse::<Quantity>(),
+        limit_text.parse::<Quantity>(),
+    ) else {
         return;
     };
     if must_equal_limit && request != limit {

@@ -52,7 +52,11 @@ pub(crate) fn validate_tolerations(errors: &mut Errors, at: &Path, tolerations: 
     }
 }
 
-pub(super) fn validate_topology_spread_constraints(errors: &mut Errors, at: &Path, constraints: &[Value]) {
+pub(super) fn validate_topology_spread_constraints(
+    errors: &mut Errors,
+    at: &Path,
+    constraints: &[Value],
+) {
     const ACTIONS: [&str; 2] = ["DoNotSchedule", "ScheduleAnyway"];
     let mut seen = HashSet::new();
     for (i, constraint) in constraints.iter().enumerate() {

@@ -99,7 +99,9 @@ pub(super) fn validate_volumes<'a>(
 fn validate_volume(errors: &mut Errors, at: &Path, volume: &Value) {
     let mut found = 0;
     for key in SOURCES {
-        let Some(s) = get_field(volume, key) else { continue };
+        let Some(s) = get_field(volume, key) else {
+            continue;
+        };
         found += 1;
         let at = at.child(key);
         if found > 1 {

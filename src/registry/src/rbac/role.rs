@@ -67,7 +67,8 @@ fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value, namespaced: bool)
             let why = "namespaced rules cannot apply to non-resource URLs";
             errors.push(Error::invalid(&path, urls.to_vec(), why));
         }
-        if !groups.is_empty() || !resources.is_empty() || !list(rule, &["resourceNames"]).is_empty() {
+        if !groups.is_empty() || !resources.is_empty() || !list(rule, &["resourceNames"]).is_empty()
+        {
             let why = "rules cannot apply to both regular resources and non-resource URLs";
             errors.push(Error::invalid(&path, urls.to_vec(), why));
         }

@@ -170,7 +170,8 @@ fn validate_subject(errors: &mut Errors, at: &Path, subject: &Value, namespaced:
             if !subject_name.is_empty() {
                 let messages = names::dns1123_subdomain(subject_name);
                 errors.extend(
-                    messages.into_iter()
+                    messages
+                        .into_iter()
                         .map(|m| Error::invalid(&at.child("name"), subject_name, m)),
                 );
             }

@@ -32,7 +32,8 @@ pub(super) fn items<'a>(
         errors.push(Error::too_many(&at, values.len(), max));
         return Vec::new();
     }
-    values.iter()
+    values
+        .iter()
         .enumerate()
         .map(|(i, item)| (at.index(i), item))
         .collect()

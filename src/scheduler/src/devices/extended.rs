@@ -139,7 +139,11 @@ impl DeviceObjects {
             return None;
         }
         let claim = self.claim(&metadata.namespace, &claim_name(metadata));
-        claim.filter(|c| c.metadata.controller().is_some_and(|o| o.uid == metadata.uid))
+        claim.filter(|c| {
+            c.metadata
+                .controller()
+                .is_some_and(|o| o.uid == metadata.uid)
+        })
     }
 }
 
@@ -175,7 +179,8 @@ pub fn extended_claim_for_node(
         claim_name(pod_meta),
         pod_meta.uid.clone(),
     );
-    planned.claim
+    planned
+        .claim
         .spec
         .devices
         .requests

@@ -32,14 +32,21 @@ pub fn claims_of(pod: &Pod, objects: &DeviceObjects) -> Result<Vec<Arc<ResourceC
     let (metadata, mut claims) = (&pod.metadata, Vec::<Arc<ResourceClaim>>::new());
     for entry in &pod.spec.resource_claims {
         if entry.is_pending() {
-            return Err(format!("pod {:?}: ResourceClaim not created yet", metadata.key()));
+            return Err(format!(
+                "pod {:?}: ResourceClaim not created yet",
+                metadata.key()
+            ));
         }
         let Some(name) = &entry.resource_claim_name else {
             continue;
         };
         let claim = objects.claim(&metadata.namespace, name);
-        let claim = claim
-            .ok_or_else(|| format!("could not find ResourceClaim \"{}/{name}\"", metadata.namespace))?;
+        let claim = claim.ok_or_else(|| {
+            format!(
+                "could not find ResourceClaim \"{}/{name}\"",
+                metadata.namespace
+            )
+        })?;
         if claim.metadata.is_deleting() {
             return Err(format!("resourceclaim {name:?} is being deleted"));
         }
@@ -247,7 +254,9 @@ pub fn new_allocations(pod: &Pod, node: &SchedulerNode, objects: &DeviceObjects)
     let mut work_left = NODE_WORK_MAX;
     let found = allocations(&claims, node, objects, &mut work_left).unwrap_or_default();
     let allocated = claims.into_iter().zip(found);
-    let claims = allocated.filter(|(c, _)| c.status.allocation.is_none()).collect();
+    let claims = allocated
+        .filter(|(c, _)| c.status.allocation.is_none())
+        .collect();
     NewAllocations { claims, extended }
 }
 

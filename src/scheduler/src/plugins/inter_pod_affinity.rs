@@ -157,10 +157,13 @@ fn domains_of<'a>(
     key: &str,
     cache: &SchedulerCache,
 ) -> &'a mut DomainCounts {
-    let index = counters.iter().position(|d| d.key() == key).unwrap_or_else(|| {
-        counters.push(DomainCounts::new(cache.domains(key)));
-        counters.len() - 1
-    });
+    let index = counters
+        .iter()
+        .position(|d| d.key() == key)
+        .unwrap_or_else(|| {
+            counters.push(DomainCounts::new(cache.domains(key)));
+            counters.len() - 1
+        });
     &mut counters[index]
 }
 
@@ -225,7 +228,9 @@ pub fn score(
             };
             if weight != 0 {
                 let counts = domains_of(&mut weights, &term.topology_key, cache);
-                owners.iter().for_each(|(node, n)| counts.add(node, weight * n));
+                owners
+                    .iter()
+                    .for_each(|(node, n)| counts.add(node, weight * n));
             }
         }
     }

@@ -76,7 +76,8 @@ pub fn matches(pod: &Pod, node: &SchedulerNode) -> bool {
 pub fn score(pod: &Pod, node: &SchedulerNode, profile: &Profile) -> i64 {
     let preferred = &pod.spec.affinity.node_affinity.preferred;
     let terms = preferred.iter().chain(&profile.added_affinity.preferred);
-    terms.filter(|p| p.preference.matches(&node.metadata))
+    terms
+        .filter(|p| p.preference.matches(&node.metadata))
         .map(|p| p.weight)
         .sum()
 }

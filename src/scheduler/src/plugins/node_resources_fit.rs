@@ -18,7 +18,11 @@ pub fn filter(pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> Result<(), Re
     let has_room = i64::try_from(info.pods.len()).unwrap_or(i64::MAX) < node.pods_max;
     if has_room
         && fits(want.milli_cpu, used.milli_cpu, allocatable.milli_cpu)
-        && fits(want.memory_bytes, used.memory_bytes, allocatable.memory_bytes)
+        && fits(
+            want.memory_bytes,
+            used.memory_bytes,
+            allocatable.memory_bytes,
+        )
         && fits(
             want.ephemeral_storage_bytes,
             used.ephemeral_storage_bytes,
@@ -87,7 +91,11 @@ fn filter_with_reasons(
     }
     for (name, want) in &want.extended {
         let amount_in = |r: &BTreeMap<String, i64>| r.get(name).copied().unwrap_or(0);
-        if !fits(*want, amount_in(&used.extended), amount_in(&allocatable.extended)) {
+        if !fits(
+            *want,
+            amount_in(&used.extended),
+            amount_in(&allocatable.extended),
+        ) {
             reasons.push(format!("Insufficient {name}").into());
             is_resolvable &= *want <= amount_in(&allocatable.extended);
         }

@@ -423,7 +423,10 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     let counts = |p: &Pod| {
         let mut constraints = constraints.iter();
         p.metadata.namespace == metadata.namespace
-            && constraints.any(|c| c.merged_selector(&metadata.labels).matches(&p.metadata.labels))
+            && constraints.any(|c| {
+                c.merged_selector(&metadata.labels)
+                    .matches(&p.metadata.labels)
+            })
     };
     // The values of the topology keys; `None` if the node lacks one.
     let domains = |n: &SchedulerNode| -> Option<Vec<String>> {

@@ -188,7 +188,12 @@ fn find_claim(
     if found.metadata.is_deleting() {
         return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
     }
-    let is_owner = || found.metadata.controller().is_some_and(|o| o.uid == metadata.uid);
+    let is_owner = || {
+        found
+            .metadata
+            .controller()
+            .is_some_and(|o| o.uid == metadata.uid)
+    };
     if claim.is_ephemeral && !is_owner() {
         return Err(format!(
             "PVC {} was not created for pod {} (pod is not owner)",

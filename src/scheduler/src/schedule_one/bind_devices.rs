@@ -71,7 +71,11 @@ fn is_ready(claim: &ResourceClaim) -> Result<bool, String> {
             let mut conditions = statuses.clone().flat_map(|s| &s.conditions);
             conditions.find(|c| c.kind == *kind && c.status == "True")
         };
-        if let Some(c) = device.binding_failure_conditions.iter().find_map(true_condition) {
+        if let Some(c) = device
+            .binding_failure_conditions
+            .iter()
+            .find_map(true_condition)
+        {
             return Err(format!(
                 "device binding failed: claim={}, reason={}, message={:?}",
                 claim.metadata.name, c.reason, c.message
@@ -287,8 +291,13 @@ impl SchedulingLoop {
                 let regarding = ObjectRef::new(known::pods(), &pod.metadata);
                 let text = format!("waiting for binding conditions for device on node {node}");
                 let is_normal = true;
-                self.recorder
-                    .action(regarding, is_normal, "BindingConditionsPending", "Scheduling", text);
+                self.recorder.action(
+                    regarding,
+                    is_normal,
+                    "BindingConditionsPending",
+                    "Scheduling",
+                    text,
+                );
             }
             // The next iteration checks the deadline.
             timeout(

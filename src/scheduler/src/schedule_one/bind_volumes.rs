@@ -154,7 +154,10 @@ impl SchedulingLoop {
         let patch = json!({"metadata": {
             "uid": metadata.uid, "resourceVersion": metadata.resource_version, "annotations": {SELECTED_NODE: node},
         }});
-        let (r, at) = (known::persistentvolumeclaims(), (&*metadata.namespace, &*metadata.name));
+        let (r, at) = (
+            known::persistentvolumeclaims(),
+            (&*metadata.namespace, &*metadata.name),
+        );
         let written = self.client.patch(r, at, "", PatchKind::Merge, &patch);
         if let Ok(claim) = serde_json::from_value::<PersistentVolumeClaim>(written.await?) {
             // The informer may show the claim without the annotation for a moment.

@@ -127,7 +127,8 @@ impl SchedulingLoop {
             self.storage_changed.send_replace(());
             state.queue.remove(uid);
             if state.cache.remove_pod(uid).is_some() {
-                state.queue
+                state
+                    .queue
                     .retry_on_event(ClusterEvent::PodRemoved(pod.clone()), now);
             }
         } else if !pod.node_name.is_empty() {
@@ -139,7 +140,8 @@ impl SchedulingLoop {
                     .retry_on_event(ClusterEvent::PodAssigned(pod.clone()), now),
                 Some(old) if !old.has_same_scheduling_effect(pod) => {
                     let (old, new) = (old.clone(), pod.clone());
-                    state.queue
+                    state
+                        .queue
                         .retry_on_event(ClusterEvent::PodUpdated { old, new }, now);
                 }
                 Some(_) => {}
@@ -162,12 +164,14 @@ impl SchedulingLoop {
         } else {
             state.queue.remove(uid);
             if state.cache.remove_pod(uid).is_some() {
-                state.queue
+                state
+                    .queue
                     .retry_on_event(ClusterEvent::PodRemoved(pod.clone()), now);
             }
         }
         if let Some(nominated) = ended_nomination(event) {
-            state.queue
+            state
+                .queue
                 .retry_on_event(ClusterEvent::PodRemoved(nominated.clone()), now);
         }
         drop(guard);
@@ -182,7 +186,8 @@ impl SchedulingLoop {
             Event::Updated { old, .. } => Some(old.clone()),
             Event::Deleted(_) => {
                 state.cache.remove_node(&node.metadata.name);
-                state.queue
+                state
+                    .queue
                     .retry_on_event(ClusterEvent::NodeRemoved(node.clone()), now);
                 drop(state);
                 return self.changed.notify_one();
@@ -191,7 +196,8 @@ impl SchedulingLoop {
         state.cache.update_node(node.clone());
         if old.as_ref().is_none_or(|old| node.differs(old)) {
             let new = node.clone();
-            state.queue
+            state
+                .queue
                 .retry_on_event(ClusterEvent::NodeChanged { old, new }, now);
             drop(state);
             self.changed.notify_one();

@@ -20,7 +20,14 @@ impl SchedulingLoop {
         pod: &Pod,
     ) -> Result<Option<PodResourceClaim>, BindDevicesError> {
         let metadata = &pod.metadata;
-        let Some(planned) = self.state.lock().cache.devices.planned.remove(&metadata.uid) else {
+        let Some(planned) = self
+            .state
+            .lock()
+            .cache
+            .devices
+            .planned
+            .remove(&metadata.uid)
+        else {
             return Ok(None);
         };
         let new = planned.object(metadata);

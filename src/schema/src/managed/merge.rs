@@ -73,7 +73,8 @@ fn merge_items(cursor: Option<SchemaCursor<'_>>, live: &[Value], config: &[Value
         steps.collect()
     };
     let (live_steps, config_steps) = (keyed(live), keyed(config));
-    let in_config: BTreeMap<&str, usize> = config_steps.iter().map(|(s, i)| (s.as_str(), *i)).collect();
+    let in_config: BTreeMap<&str, usize> =
+        config_steps.iter().map(|(s, i)| (s.as_str(), *i)).collect();
     // Live items with duplicate keys are ambiguous, and replaced.
     let mut in_live: BTreeMap<&str, Option<usize>> = BTreeMap::new();
     for (step, i) in &live_steps {
@@ -90,13 +91,19 @@ fn merge_items(cursor: Option<SchemaCursor<'_>>, live: &[Value], config: &[Value
     let mut done: BTreeSet<&str> = BTreeSet::new();
     let mut merged = Vec::with_capacity(live_steps.len().max(config_steps.len()));
     let merge_item = |step: &str, i: usize| {
-        let live = in_live.get(step).copied().flatten().map(|live_at| &live[live_at]);
+        let live = in_live
+            .get(step)
+            .copied()
+            .flatten()
+            .map(|live_at| &live[live_at]);
         merge(list.items(), live, &config[i])
     };
 
     let (mut live_at, mut config_at) = (0, 0);
     while live_at < live_steps.len() || config_at < config_steps.len() {
-        if let (Some((live_step, _)), Some((config_step, i))) = (live_steps.get(live_at), config_steps.get(config_at)) {
+        if let (Some((live_step, _)), Some((config_step, i))) =
+            (live_steps.get(live_at), config_steps.get(config_at))
+        {
             if live_step == config_step {
                 merged.push(merge_item(config_step, *i));
                 done.insert(config_step);

@@ -139,7 +139,10 @@ pub(super) fn closure(roots: BTreeSet<String>) -> BTreeMap<&'static str, &'stati
     definitions
 }
 
-fn visit(definition: &'static Definition, visited: &mut BTreeMap<&'static str, &'static Definition>) {
+fn visit(
+    definition: &'static Definition,
+    visited: &mut BTreeMap<&'static str, &'static Definition>,
+) {
     if visited.insert(definition.name, definition).is_some() {
         return;
     }

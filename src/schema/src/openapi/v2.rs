@@ -209,7 +209,8 @@ fn operation(op: &Operation) -> Value {
         json!({"description": status_description(401)}),
     );
     let body = |name: &str, required: bool| {
-        let mut json_value = json!({"in": "body", "name": "body", "schema": Version::V2.reference(name)});
+        let mut json_value =
+            json!({"in": "body", "name": "body", "schema": Version::V2.reference(name)});
         if required {
             json_value["required"] = true.into();
         }

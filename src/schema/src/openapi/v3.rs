@@ -125,7 +125,8 @@ fn operation(op: &Operation) -> Value {
             json_value["requestBody"] = json!({"required": true, "content": content});
         }
         Some(Body::Optional(name)) => {
-            json_value["requestBody"] = json!({"content": content(&["*/*"], &Version::V3.reference(name))});
+            json_value["requestBody"] =
+                json!({"content": content(&["*/*"], &Version::V3.reference(name))});
         }
         Some(Body::Patch) => {
             let content = content(&op.patch_types(), &Version::V3.reference(PATCH));

@@ -262,5 +262,7 @@ fn strings(
 /// An integer, also if it is written with a zero fraction.
 fn integer(value: &Value) -> Option<i64> {
     let as_integer = |f: f64| (f.fract() == 0.0 && f.abs() < 9e15).then_some(f as i64);
-    value.as_i64().or_else(|| value.as_f64().and_then(as_integer))
+    value
+        .as_i64()
+        .or_else(|| value.as_f64().and_then(as_integer))
 }

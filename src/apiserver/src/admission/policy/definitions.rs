@@ -146,10 +146,7 @@ impl BoundPolicies {
             }
         } else {
             match object {
-                Some(object) => drop(
-                    self.policies
-                        .insert(key.into(), Policy::new(object).into()),
-                ),
+                Some(object) => drop(self.policies.insert(key.into(), Policy::new(object).into())),
                 None => drop(self.policies.remove(key)),
             }
         }

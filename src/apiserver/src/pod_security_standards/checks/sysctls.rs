@@ -25,7 +25,9 @@ const SAFE: [&str; 12] = [
 pub(super) fn forbidden(pod: PodParts<'_>, safe_count: usize) -> Option<Violation> {
     let sysctls = list(pod.spec, &["securityContext", "sysctls"]).iter();
     let names = sysctls.map(|s| text(s, &["name"]));
-    let names: Vec<&str> = names.filter(|name| !SAFE[..safe_count].contains(name)).collect();
+    let names: Vec<&str> = names
+        .filter(|name| !SAFE[..safe_count].contains(name))
+        .collect();
     (!names.is_empty()).then(|| Violation {
         reason: "forbidden sysctls",
         detail: names.join(", "),

@@ -166,7 +166,10 @@ impl Check {
         let rules_path = path.child("userValidationRules");
         let user_rules = self.user_rules(&rules_path, fields.user_validation_rules);
         if username.is_none() && self.errors.len() == errors_before {
-            self.required(&mappings_path.child("username"), "claim or expression is required");
+            self.required(
+                &mappings_path.child("username"),
+                "claim or expression is required",
+            );
         }
         if let Some(Mapping::Expression(e)) = &username
             && e.reads_claim("email")
@@ -176,7 +179,11 @@ impl Check {
             let mut expressions = std::iter::once(e).chain(extra).chain(rules);
             if !expressions.any(|e| e.reads_claim("email_verified")) {
                 let detail = "claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression";
-                self.invalid(&mappings_path.child("username").child("expression"), "", detail);
+                self.invalid(
+                    &mappings_path.child("username").child("expression"),
+                    "",
+                    detail,
+                );
             }
         }
         let is_valid = self.errors.len() == errors_before;
@@ -205,7 +212,8 @@ impl Check {
         } else {
             if own_issuers.contains(&issuer.url) {
                 let disallowed = own_issuers.join(" ");
-                let detail = format!("URL must not overlap with disallowed issuers: [{disallowed}]");
+                let detail =
+                    format!("URL must not overlap with disallowed issuers: [{disallowed}]");
                 self.invalid(&url_path, &issuer.url, &detail);
             }
             self.url(&url_path, &issuer.url);
@@ -230,7 +238,10 @@ impl Check {
     fn audiences(&mut self, path: &Path, issuer: &IssuerFields) {
         let (field_path, audiences) = (path.child("audiences"), &issuer.audiences);
         if audiences.is_empty() {
-            self.required(&field_path, &format!("at least one {field_path} is required"));
+            self.required(
+                &field_path,
+                &format!("at least one {field_path} is required"),
+            );
         }
         let mut seen = BTreeSet::new();
         for (i, audience) in audiences.iter().enumerate() {
@@ -295,7 +306,12 @@ impl Check {
     }
 
     /// Parses the claim or expression for a user attribute; `None` if neither is set. With `is_prefixed`, a claim requires a `prefix`.
-    fn mapping(&mut self, path: &Path, fields: MappingFields, is_prefixed: bool) -> Option<Mapping> {
+    fn mapping(
+        &mut self,
+        path: &Path,
+        fields: MappingFields,
+        is_prefixed: bool,
+    ) -> Option<Mapping> {
         match (fields.claim.is_empty(), fields.expression.is_empty()) {
             (true, true) => None,
             (false, false) => {
@@ -385,7 +401,11 @@ impl Check {
             match (rule.claim.is_empty(), rule.expression.is_empty()) {
                 (true, true) => self.required(&rule_path, "claim or expression is required"),
                 (false, false) => {
-                    self.invalid(&rule_path, &rule.claim, "claim and expression can't both be set");
+                    self.invalid(
+                        &rule_path,
+                        &rule.claim,
+                        "claim and expression can't both be set",
+                    );
                 }
                 (false, true) => {
                     if !rule.message.is_empty() {
@@ -401,7 +421,11 @@ impl Check {
                 (true, false) => {
                     if !rule.required_value.is_empty() {
                         let detail = "may not be specified when expression is set";
-                        self.invalid(&rule_path.child("requiredValue"), &rule.required_value, detail);
+                        self.invalid(
+                            &rule_path.child("requiredValue"),
+                            &rule.required_value,
+                            detail,
+                        );
                     }
                     let rule_path = rule_path.child("expression");
                     if !seen.insert((false, rule.expression.clone())) {

@@ -59,7 +59,11 @@ pub fn check(
     rbac: &RbacAuthorizer,
     is_authorized: &dyn Fn(&Attributes<'_>) -> bool,
 ) -> Result<(), ApiError> {
-    if write.resource.group != GROUP || write.old.is_some_and(|old| only_gc_fields_differ(write.new, old)) {
+    if write.resource.group != GROUP
+        || write
+            .old
+            .is_some_and(|old| only_gc_fields_differ(write.new, old))
+    {
         return Ok(());
     }
     let with_verb = |verb, resource, name| Attributes {

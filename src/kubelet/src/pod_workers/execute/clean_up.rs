@@ -50,7 +50,12 @@ impl PodWorkers {
             if metadata.name.is_empty() {
                 dirs.extend(logs::find_pod_log_dir(root, &metadata.uid));
             } else {
-                dirs.push(logs::pod_log_dir(root, &metadata.namespace, &metadata.name, &metadata.uid));
+                dirs.push(logs::pod_log_dir(
+                    root,
+                    &metadata.namespace,
+                    &metadata.name,
+                    &metadata.uid,
+                ));
             }
             dirs.push(inner.volumes.pod_dir(&metadata.uid));
         } else {
@@ -58,7 +63,10 @@ impl PodWorkers {
         }
         let torn_down = inner.volumes.tear_down(&metadata.uid, dirs).await;
         torn_down.map_err(|e| chain(&e))?;
-        inner.user_namespaces.release(&metadata.uid).map_err(|e| chain(&e))
+        inner
+            .user_namespaces
+            .release(&metadata.uid)
+            .map_err(|e| chain(&e))
     }
 
     pub(super) async fn delete_pod(&self, state: &Mutex<PodState>, pod: &Pod) {

@@ -140,13 +140,19 @@ impl PodWorkers {
             return Err(failed(reason, reason, message));
         }
         let message = format!("Pulling image \"{image}\"");
-        inner.recorder.normal(object_ref.clone(), "Pulling", message);
-        self.pull(object_ref, named, credentials).await.map_err(|e| {
-            let message = format!("Failed to pull image \"{image}\": {}", e.text);
-            inner.recorder.warning(object_ref.clone(), "Failed", message);
-            let (reason, message) = pull_failure(image, &e.message, &e.text);
-            StartError::new(reason, message).for_image(image)
-        })
+        inner
+            .recorder
+            .normal(object_ref.clone(), "Pulling", message);
+        self.pull(object_ref, named, credentials)
+            .await
+            .map_err(|e| {
+                let message = format!("Failed to pull image \"{image}\": {}", e.text);
+                inner
+                    .recorder
+                    .warning(object_ref.clone(), "Failed", message);
+                let (reason, message) = pull_failure(image, &e.message, &e.text);
+                StartError::new(reason, message).for_image(image)
+            })
     }
 
     /// Pulls an image with each of the credentials, until one is accepted.

@@ -120,7 +120,8 @@ impl PodWorkers {
         let applied_limit = |c: &Container| {
             let resources = applied.containers.get(&c.name);
             let pod_level = applied.pod.as_ref().and_then(|r| r.limit("memory"));
-            resources.and_then(|r| r.limit("memory"))
+            resources
+                .and_then(|r| r.limit("memory"))
                 .or(pod_level)
                 .map(Quantity::units)
         };

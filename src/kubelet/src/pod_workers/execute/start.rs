@@ -104,7 +104,10 @@ impl PodWorkers {
         };
         // The start is not cancelled from here on, because the runtime would keep a half-created container.
         let result = match images {
-            Ok(images) => self.create_and_start(state, pod, container, planned, images).await,
+            Ok(images) => {
+                self.create_and_start(state, pod, container, planned, images)
+                    .await
+            }
             Err(e) => Err(e),
         };
         match result {
@@ -219,7 +222,8 @@ impl PodWorkers {
                 .containers
                 .entry(container.name.clone())
                 .or_default();
-            let next = CrashBackoff::next(failures.crashes.as_ref(), finished_at, inner.clock.now());
+            let next =
+                CrashBackoff::next(failures.crashes.as_ref(), finished_at, inner.clock.now());
             failures.crashes = Some(next);
         }
         let request = cri::StartContainerRequest {
@@ -250,7 +254,9 @@ impl PodWorkers {
             return Ok(());
         };
         let (reason, message) = ("FailedPostStartHook", format!("PostStartHook failed: {e}"));
-        inner.recorder.warning(object_ref(), reason, message.clone());
+        inner
+            .recorder
+            .warning(object_ref(), reason, message.clone());
         self.stop(
             state,
             pod,

@@ -126,7 +126,9 @@ impl CsiPlugin {
             "resourceVersion": node.resource_version, "annotations": {NODE_IDS: ids}, "labels": labels,
         }});
         let (resource, node_key) = (known::nodes(), ("", &*self.node_name));
-        let patched = self.client.patch(resource, node_key, "", PatchKind::Merge, &patch);
+        let patched = self
+            .client
+            .patch(resource, node_key, "", PatchKind::Merge, &patch);
         patched.await.map(drop)
     }
 

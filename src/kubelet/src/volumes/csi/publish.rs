@@ -178,10 +178,15 @@ impl CsiPlugin {
         let mut tokens = serde_json::Map::new();
         for token_request in &options.token_requests {
             let audience = Some(&*token_request.audience).filter(|a| !a.is_empty());
-            let seconds = token_request.expiration_seconds.unwrap_or(TOKEN_SECONDS_DEFAULT);
+            let seconds = token_request
+                .expiration_seconds
+                .unwrap_or(TOKEN_SECONDS_DEFAULT);
             let token = self.tokens.get(pod, audience, seconds).await;
             let token = serde_json::to_value(token.map_err(VolumeError::Token)?);
-            tokens.insert(token_request.audience.clone(), token.expect("strings are valid JSON"));
+            tokens.insert(
+                token_request.audience.clone(),
+                token.expect("strings are valid JSON"),
+            );
         }
         if !tokens.is_empty() {
             let target = if options.service_account_token_in_secrets {
@@ -229,7 +234,11 @@ impl CsiPlugin {
         else {
             return Ok(HashMap::new());
         };
-        let namespace = if secret_namespace.is_empty() { namespace } else { secret_namespace };
+        let namespace = if secret_namespace.is_empty() {
+            namespace
+        } else {
+            secret_namespace
+        };
         let secret = self.client.get::<Secret>(known::secrets(), namespace, name);
         let secret = secret.await.map_err(|e| {
             let message = format!("fetching the secret {namespace}/{name} failed: {e}");

@@ -114,8 +114,9 @@ impl IscsiDisk {
             "-I",
             &self.interface,
         ];
-        let run =
-            async |record: &[&str], args: &[&str]| tools.run(ISCSIADM, &[record, args].concat()).await;
+        let run = async |record: &[&str], args: &[&str]| {
+            tools.run(ISCSIADM, &[record, args].concat()).await
+        };
         let set = async |record: &[&str], key: &str, value: &str| {
             run(record, &["-o", "update", "-n", key, "-v", value]).await
         };

@@ -80,7 +80,10 @@ fn validate_selector(errors: &mut Errors, at: &Path, object: &Value, spec: &Valu
             ));
         }
     }
-    if let Some(Ok(parsed)) = LabelSelector::deserialize(selector).ok().map(|selector| selector.to_selector()) {
+    if let Some(Ok(parsed)) = LabelSelector::deserialize(selector)
+        .ok()
+        .map(|selector| selector.to_selector())
+    {
         validate_template_labels(
             errors,
             &at.child("template"),

@@ -82,7 +82,13 @@ fn validate_container_resources(
     let none = Value::Null;
     let resources_of = |v| get(v, &["resources"]).unwrap_or(&none);
     let (resources, previous) = (resources_of(new), resources_of(old));
-    validate_not_removed(errors, &at.child("resources"), resources, previous, "resource");
+    validate_not_removed(
+        errors,
+        &at.child("resources"),
+        resources,
+        previous,
+        "resource",
+    );
     if fixed_resources(resources) != fixed_resources(previous)
         || list(new, &["resizePolicy"]) != list(old, &["resizePolicy"])
     {

@@ -128,7 +128,8 @@ fn summary(pod: &Value, init: &[Value]) -> Summary {
     if condition(pod, "PodScheduled").is_some_and(|c| text(c, &["reason"]) == "SchedulingGated") {
         reason = "SchedulingGated".into();
     }
-    let (mut total_restarts, mut sidecar_restarts, mut ready) = (Restarts::default(), Restarts::default(), 0);
+    let (mut total_restarts, mut sidecar_restarts, mut ready) =
+        (Restarts::default(), Restarts::default(), 0);
     let mut initializing = None;
     for (i, status) in list(pod, &["status", "initContainerStatuses"])
         .iter()

@@ -196,7 +196,11 @@ fn diff(old: &Value, new: &Value) -> String {
             .collect()
     };
     let (old_lines, new_lines) = (lines(old), lines(new));
-    let head = old_lines.iter().zip(&new_lines).take_while(|(x, y)| x == y).count();
+    let head = old_lines
+        .iter()
+        .zip(&new_lines)
+        .take_while(|(x, y)| x == y)
+        .count();
     let rest = old_lines.len().min(new_lines.len()) - head;
     let tail = old_lines
         .iter()
@@ -245,7 +249,8 @@ pub(super) fn validate_status(new: &Value, old: &Value) -> Errors {
         );
     }
     let is_bound = !text(new, &["spec", "nodeName"]).is_empty();
-    if is_bound && !nominated.is_empty() && nominated != text(old, &["status", "nominatedNodeName"]) {
+    if is_bound && !nominated.is_empty() && nominated != text(old, &["status", "nominatedNodeName"])
+    {
         let why = "may not be set on pods that are already bound to a node";
         errors.push(Error::forbidden(&at.child("nominatedNodeName"), why));
     }
@@ -316,7 +321,8 @@ fn validate_container_transitions(errors: &mut Errors, at: &Path, new: &Value, o
             let container_spec = list(old, &["spec", specs])
                 .iter()
                 .find(|c| text(c, &["name"]) == container);
-            let has_own_policy = container_spec.is_some_and(|c| !text(c, &["restartPolicy"]).is_empty());
+            let has_own_policy =
+                container_spec.is_some_and(|c| !text(c, &["restartPolicy"]).is_empty());
             if has_own_policy
                 || (policy == "OnFailure" && int(ended, &["exitCode"]).unwrap_or_default() != 0)
             {

@@ -209,7 +209,10 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
     };
     // Clients may change the type alone: fields that the new type does not have are removed, unless they were changed as well.
     for (key, has_field) in TYPE_SPECIFIC_FIELDS {
-        if has_field(old_spec) && !has_field(spec) && semantically_equal(spec.get(key), old_spec.get(key)) {
+        if has_field(old_spec)
+            && !has_field(spec)
+            && semantically_equal(spec.get(key), old_spec.get(key))
+        {
             remove(spec, key);
         }
     }

@@ -70,7 +70,10 @@ pub(super) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
         let device_keys = &NODE_SELECTIONS[..3];
         if is_true(spec, &["perDeviceNodeSelection"]) {
             validate_node_selection(errors, &at, device, device_keys);
-        } else if device_keys.iter().any(|key| get_field(device, key).is_some()) {
+        } else if device_keys
+            .iter()
+            .any(|key| get_field(device, key).is_some())
+        {
             let why = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true in the \
                        ResourceSlice spec";
             errors.push(Error::invalid(&at, Value::Null, why));

@@ -133,7 +133,8 @@ impl OperationBuilder<'_> {
             ));
             if resource.namespaced {
                 let id = format!("list{camel_case}{kind}ForAllNamespaces");
-                let list_all = self.operation("get", id, "list", description, p::LIST, None, list(), OK);
+                let list_all =
+                    self.operation("get", id, "list", description, p::LIST, None, list(), OK);
                 let path = format!("{}/{}", self.base(), resource.plural);
                 paths.insert(
                     path,
