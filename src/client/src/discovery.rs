@@ -24,11 +24,13 @@ const SIGNATURE_TIME_MAX: Duration = Duration::from_secs(10);
 const SIGNATURE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The largest accepted difference between the clocks. Certificates are backdated by the same time.
 const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
+/// The length of a line of base64 in PEM (RFC 7468).
+const PEM_LINE_CHARS: usize = 64;
 
 /// How the cluster is verified.
 #[derive(Clone, Debug)]
 pub enum Trust {
-    /// The CA matches one of these pins (`sha256:` and 64 hex digits).
+    /// The CA matches one of these pins (`sha256:` and 64 hex digits). Certificates that follow the pinned one are not trusted.
     Pins(Vec<String>),
     /// `cluster-info` is signed with the token.
     Signature(BootstrapToken),
@@ -188,9 +190,11 @@ fn verify_cluster_info(body: &[u8], trust: &Trust) -> Result<String, VerifyError
         .ok_or_else(|| malformed(&"its kubeconfig names no cluster"))?;
     let ca = STANDARD.decode(encoded.trim()).map_err(|e| malformed(&e))?;
     let ca = String::from_utf8(ca).map_err(|e| malformed(&e))?;
-    let pin = kontiki_pki::ca::pin(&ca).map_err(|e| malformed(&e))?;
+    let first = first_certificate(&ca).map_err(|e| malformed(&e))?;
+    let pin = kontiki_pki::ca::pin(&first).map_err(|e| malformed(&e))?;
     match trust {
-        Trust::Pins(pins) if pins.contains(&pin) => Ok(ca),
+        // A pin covers one certificate. A man in the middle could have added the rest of the text.
+        Trust::Pins(pins) if pins.contains(&pin) => Ok(first),
         Trust::Pins(pins) => Err(VerifyError::Pin {
             found: pin,
             wanted: pins.join(" or "),
@@ -209,6 +213,18 @@ fn verify_cluster_info(body: &[u8], trust: &Trust) -> Result<String, VerifyError
             }
         }
     }
+}
+
+/// The first certificate that TLS reads from a PEM text. It is encoded again, because PEM parsers differ in the blocks that they skip.
+fn first_certificate(pem: &str) -> Result<String, kontiki_pki::Error> {
+    let certificates = kontiki_pki::tls::certificates(pem)?;
+    let mut text = String::from("-----BEGIN CERTIFICATE-----\n");
+    for line in certificates[0].chunks(PEM_LINE_CHARS / 4 * 3) {
+        STANDARD.encode_string(line, &mut text);
+        text.push('\n');
+    }
+    text.push_str("-----END CERTIFICATE-----\n");
+    Ok(text)
 }
 
 #[cfg(test)]
@@ -240,6 +256,28 @@ mod tests {
         let refused = verify_cluster_info(&body, &pins(&["sha256:00"]));
         let wanted = "sha256:00".to_owned();
         assert_eq!(refused, Err(VerifyError::Pin { found: pin, wanted }));
+    }
+
+    #[test]
+    fn only_the_pinned_certificate_is_trusted() {
+        let ca = kontiki_pki::Ca::create("kubernetes").expect("a CA");
+        let foreign = kontiki_pki::Ca::create("kubernetes").expect("a CA");
+        let trust = Trust::Pins(vec![ca.pin().expect("a pin")]);
+        let followed_by_foreign = |first: &str| {
+            let bundle = format!("{first}{}", foreign.cert_pem());
+            verify_cluster_info(&body(&bundle, &[]), &trust)
+        };
+        assert_eq!(
+            followed_by_foreign(ca.cert_pem()).as_deref(),
+            Ok(ca.cert_pem())
+        );
+        // TLS skips a block with another label, and would trust the foreign CA alone.
+        let relabelled = ca.cert_pem().replace("CERTIFICATE", "OTHER");
+        let refused = followed_by_foreign(&relabelled);
+        assert!(
+            matches!(refused, Err(VerifyError::Pin { .. })),
+            "{refused:?}"
+        );
     }
 
     #[test]
