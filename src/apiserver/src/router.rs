@@ -486,7 +486,8 @@ impl Router {
             // Upstream has already sent the response headers at this point, so the error is the watch's only event.
             Err(DispatchError::Other(e)) if is_watch && e.reason() == Reason::Expired => {
                 let content_type = accepted.format.stream_type();
-                respond::with_content_type(StatusCode::OK, content_type, error_event(&e))
+                let event = error_event(&e, accepted.format);
+                respond::with_content_type(StatusCode::OK, content_type, event)
             }
             Err(DispatchError::Other(e)) => respond::negotiated_error(&e, &head.headers),
             Err(DispatchError::Forbidden(e)) => forbidden(&e, &head.headers),

@@ -59,7 +59,7 @@ impl WatchEncoder {
                     encode()
                 }
             }
-            WatchItem::Error(e) => error_event(e),
+            WatchItem::Error(e) => error_event(e, self.accepted.format),
             WatchItem::Bookmark {
                 revision,
                 ends_initial_events,
@@ -102,17 +102,40 @@ impl WatchEncoder {
             ),
         };
         if self.accepted.format == Format::Protobuf {
-            // The error is JSON, which every client reads.
             return match schemas::protobuf(&object) {
                 Ok(b) => kontiki_schema::protobuf::watch_frame(kind, &b).into(),
-                Err(e) => error_event(&e),
+                Err(e) => error_event(&e, Format::Protobuf),
             };
         }
         format!("{{\"type\":\"{kind}\",\"object\":{object}}}\n").into()
     }
 }
 
-/// The last event of a watch that failed.
-pub(crate) fn error_event(e: &ApiError) -> Bytes {
-    format!("{{\"type\":\"ERROR\",\"object\":{}}}\n", e.0.to_value()).into()
+/// The last event of a watch that failed, in the format of the watch: a client decodes the whole stream by its content type.
+pub(crate) fn error_event(e: &ApiError, format: Format) -> Bytes {
+    let status = e.0.to_value();
+    if format == Format::Protobuf {
+        let status = schemas::protobuf(&status).expect("a Status has a protobuf encoding");
+        return kontiki_schema::protobuf::watch_frame("ERROR", &status).into();
+    }
+    format!("{{\"type\":\"ERROR\",\"object\":{status}}}\n").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_schema::protobuf::{decode, read_watch_frame};
+
+    use super::*;
+
+    #[test]
+    fn the_error_of_a_protobuf_watch_is_a_frame_with_a_status() {
+        let event = error_event(&ApiError::expired("too old"), Format::Protobuf);
+        let frame = read_watch_frame(&event).expect("a valid frame");
+        let frame = frame.expect("a complete frame");
+        assert_eq!(frame.event_type, "ERROR");
+        assert_eq!(frame.length, event.len());
+        let status = decode(frame.object).expect("a Status").object;
+        assert_eq!(status["code"], 410);
+        assert_eq!(status["reason"], "Expired");
+    }
 }
