@@ -18,7 +18,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use jiff::Timestamp;
-use kontiki_api::{CLUSTER_HEADER, Resource};
+use kontiki_api::{ApiError, CLUSTER_HEADER, Resource};
 use kontiki_base::Tasks;
 use kontiki_pki::Identity;
 use kontiki_reconcile::{
@@ -363,7 +363,12 @@ impl RestClient {
             } else {
                 timeout.min(READ_START_TIMEOUT)
             };
-            let mut request = state.request(master, method, path, content_type, body.clone());
+            let mut request = state
+                .request(master, method, path, content_type, body.clone())
+                .map_err(|e| {
+                    let message = format!("{path:?} is not a valid URL path: {e}");
+                    CallError::Refused(ApiError::bad_request(message))
+                })?;
             request
                 .headers_mut()
                 .extend(self.impersonation.iter().cloned());
@@ -479,7 +484,7 @@ impl ClientState {
         path: &str,
         content_type: &'static str,
         body: Bytes,
-    ) -> http::Request<Full<Bytes>> {
+    ) -> http::Result<http::Request<Full<Bytes>>> {
         let base = master.to_string();
         let uri = format!("{}{path}", base.trim_end_matches('/'));
         let mut builder = http::Request::builder()
@@ -494,9 +499,7 @@ impl ClientState {
         if let Some(a) = &self.authorization {
             builder = builder.header(AUTHORIZATION, a.clone());
         }
-        builder
-            .body(Full::new(body))
-            .expect("address and path are valid")
+        builder.body(Full::new(body))
     }
 }
 
@@ -680,5 +683,13 @@ mod tests {
         assert!(should_retry(1, second) && should_retry(RETRY_ROUNDS_MAX, second));
         assert!(!should_retry(RETRY_ROUNDS_MAX + 1, second));
         assert!(!should_retry(2, RETRY_TIME_MAX));
+    }
+
+    #[tokio::test]
+    async fn an_unescaped_path_is_a_bad_request() {
+        let client = RestClient::unverified(&["https://192.0.2.1:6443".into()]).expect("a client");
+        let response = client.raw(http::Method::GET, "/a b", "", Bytes::new());
+        let error = response.await.expect_err("the path has a space");
+        assert_eq!(error.refusal().map(ApiError::code), Some(400));
     }
 }
