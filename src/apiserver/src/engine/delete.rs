@@ -330,9 +330,13 @@ fn plan(kind: &Kind, old: &Value, options: &DeleteOptions, now: jiff::Timestamp)
     } else {
         meta.remove("finalizers");
     }
-    let grace_seconds = grace.unwrap_or(0);
+    let mut grace_seconds = grace.unwrap_or(0);
     if grace.is_some() || has_finalizers {
-        set_deletion_timestamp(&mut new, grace_seconds, now, deleting);
+        if deleting {
+            grace_seconds = shorten_grace_period(&mut new, grace_seconds, now);
+        } else {
+            set_deletion_timestamp(&mut new, grace_seconds, now);
+        }
     }
     if grace_seconds > 0 || has_finalizers {
         return if without_revision(old) == new {
@@ -351,44 +355,53 @@ fn mark_definition(mut definition: Value, finalizer: &str, now: jiff::Timestamp)
     if !finalizers.iter().any(|f| f == finalizer) {
         finalizers.push(finalizer.to_owned());
     }
-    set_deletion_timestamp(&mut definition, 0, now, false);
+    set_deletion_timestamp(&mut definition, 0, now);
     let meta = metadata::get_mut(&mut definition);
     meta.insert("finalizers".into(), json!(finalizers));
     meta.remove("deletionGracePeriodSeconds");
     definition
 }
 
-/// Sets the deletionTimestamp and the grace period. If the object `is_deleting` already, only a shorter grace period moves the timestamp.
-pub(super) fn set_deletion_timestamp(
-    object: &mut Value,
-    grace_seconds: i64,
-    now: jiff::Timestamp,
-    is_deleting: bool,
-) {
+/// Starts the deletion of an object: sets the deletionTimestamp and the grace period, and increments the generation.
+fn set_deletion_timestamp(object: &mut Value, grace_seconds: i64, now: jiff::Timestamp) {
     let meta = metadata::get_mut(object);
-    // A time that overflows is capped.
-    let deletion_time = now
-        .checked_add(jiff::SignedDuration::from_secs(grace_seconds))
-        .unwrap_or(jiff::Timestamp::MAX);
-    if !is_deleting
-        || meta
-            .get("deletionGracePeriodSeconds")
-            .and_then(Value::as_i64)
-            .is_some_and(|g| g > grace_seconds)
-    {
-        meta.insert(
-            "deletionTimestamp".into(),
-            object::time_text(deletion_time).into(),
-        );
-        if let Some(g) = meta
-            .get("generation")
-            .and_then(Value::as_i64)
-            .filter(|g| *g > 0 && !is_deleting)
-        {
-            meta.insert("generation".into(), (g + 1).into());
-        }
-    }
+    let deletion_time = object::time_text(seconds_after(now, grace_seconds));
+    meta.insert("deletionTimestamp".into(), deletion_time.into());
     meta.insert("deletionGracePeriodSeconds".into(), grace_seconds.into());
+    let generation = meta.get("generation").and_then(Value::as_i64);
+    if let Some(generation) = generation.filter(|g| *g > 0) {
+        meta.insert("generation".into(), (generation + 1).into());
+    }
+}
+
+/// Shortens the grace period of a running deletion, and returns the period that then applies, in seconds. The period still counts from the
+/// start of the deletion, and never grows.
+fn shorten_grace_period(object: &mut Value, requested_seconds: i64, now: jiff::Timestamp) -> i64 {
+    let current = object::int(object, &["metadata", "deletionGracePeriodSeconds"]).unwrap_or(0);
+    let mut grace_seconds = current.min(requested_seconds);
+    if grace_seconds < current {
+        let shortening = jiff::SignedDuration::from_secs(current - grace_seconds);
+        let mut deletion_time = object::text(object, &["metadata", "deletionTimestamp"])
+            .parse::<jiff::Timestamp>()
+            .and_then(|time| time.checked_sub(shortening))
+            // A capped deletionTimestamp does not show when the deletion started.
+            .unwrap_or_else(|_| seconds_after(now, grace_seconds));
+        if deletion_time < now {
+            // The period has expired, but a graceful deletion stays graceful, so that the kubelet removes the pod.
+            deletion_time = now;
+            grace_seconds = grace_seconds.min(1);
+        }
+        let deletion_time = object::time_text(deletion_time);
+        metadata::get_mut(object).insert("deletionTimestamp".into(), deletion_time.into());
+    }
+    metadata::get_mut(object).insert("deletionGracePeriodSeconds".into(), grace_seconds.into());
+    grace_seconds
+}
+
+/// Adds seconds to a time. A time that overflows is capped.
+fn seconds_after(time: jiff::Timestamp, seconds: i64) -> jiff::Timestamp {
+    time.checked_add(jiff::SignedDuration::from_secs(seconds))
+        .unwrap_or(jiff::Timestamp::MAX)
 }
 
 /// Whether this request has set the deletionTimestamp or changed the grace period.
@@ -456,7 +469,7 @@ mod tests {
     #[test]
     fn a_huge_grace_period_is_capped() {
         let mut v = json!({"metadata": {}});
-        set_deletion_timestamp(&mut v, i64::MAX, jiff::Timestamp::UNIX_EPOCH, false);
+        set_deletion_timestamp(&mut v, i64::MAX, jiff::Timestamp::UNIX_EPOCH);
         let deletion_time = v["metadata"]["deletionTimestamp"].as_str();
         assert!(
             deletion_time.is_some_and(|t| t.starts_with("9999-12-30")),
@@ -468,15 +481,39 @@ mod tests {
     fn deletion_increments_the_generation_once() {
         let mut v = json!({"metadata": {"generation": 1}});
         let now = jiff::Timestamp::from_second(0).expect("epoch");
-        set_deletion_timestamp(&mut v, 30, now, false);
+        set_deletion_timestamp(&mut v, 30, now);
         assert_eq!(
             v["metadata"],
             json!({"generation": 2, "deletionTimestamp": "1970-01-01T00:00:30Z", "deletionGracePeriodSeconds": 30})
         );
-        set_deletion_timestamp(&mut v, 5, now, true);
+        shorten_grace_period(&mut v, 5, now);
         assert_eq!(
             v["metadata"],
             json!({"generation": 2, "deletionTimestamp": "1970-01-01T00:00:05Z", "deletionGracePeriodSeconds": 5})
         );
+    }
+
+    #[test]
+    fn a_shortened_grace_period_counts_from_the_start_of_the_deletion() {
+        let at = |second| jiff::Timestamp::from_second(second).expect("a time");
+        // The second request arrives 20 s after the first.
+        for (first, second, deadline, grace_seconds) in [
+            (30, 25, 25, 25),
+            (30, 10, 20, 1),
+            (30, 0, 20, 0),
+            (0, 30, 0, 0),
+        ] {
+            let mut pod = json!({"metadata": {}});
+            set_deletion_timestamp(&mut pod, first, at(0));
+            assert_eq!(
+                shorten_grace_period(&mut pod, second, at(20)),
+                grace_seconds
+            );
+            let deadline = object::time_text(at(deadline));
+            assert_eq!(
+                pod["metadata"],
+                json!({"deletionTimestamp": deadline, "deletionGracePeriodSeconds": grace_seconds})
+            );
+        }
     }
 }
