@@ -311,6 +311,12 @@ impl PersistentVolumeClaim {
         storage(&self.status.capacity)
     }
 
+    /// Whether the claim sets a class. The empty class counts, and excludes the default class.
+    pub fn has_class(&self) -> bool {
+        self.spec.storage_class_name.is_some()
+            || self.metadata.annotations.contains_key(STORAGE_CLASS)
+    }
+
     /// The name of the claim's StorageClass, or empty.
     pub fn class(&self) -> &str {
         let annotation = self.metadata.annotations.get(STORAGE_CLASS);

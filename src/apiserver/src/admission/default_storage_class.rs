@@ -11,6 +11,8 @@ pub(super) struct DefaultStorageClass;
 
 /// The annotation that makes a storage class the default.
 const IS_DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
+/// The deprecated annotation with the storage class of a claim.
+const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 #[async_trait]
 impl AdmissionPlugin for DefaultStorageClass {
@@ -28,7 +30,8 @@ impl AdmissionPlugin for DefaultStorageClass {
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         let claim = request.object_mut();
-        if get(claim, &["spec", "storageClassName"]).is_some_and(|class| !class.is_null()) {
+        let is_set = |path: &[&str]| get(claim, path).is_some_and(|class| !class.is_null());
+        if is_set(&["spec", "storageClassName"]) || is_set(&["metadata", "annotations", CLASS]) {
             return Ok(());
         }
         let classes = ("storage.k8s.io", "storageclasses");
@@ -73,5 +76,8 @@ mod tests {
             catalogue::by_name("", "v1", "persistentvolumeclaims").expect("in the catalogue");
         let admitted = testing::admit(&DefaultStorageClass, &objects, claims, json!({"spec": {}}));
         assert_eq!(admitted.expect("admitted")["spec"]["storageClassName"], "b");
+        let annotated = json!({"metadata": {"annotations": {CLASS: ""}}, "spec": {}});
+        let admitted = testing::admit(&DefaultStorageClass, &objects, claims, annotated);
+        assert_eq!(admitted.expect("admitted")["spec"], json!({}));
     }
 }

@@ -23,7 +23,7 @@ pub(super) fn default_class(
     classes: &[Arc<StorageClass>],
 ) -> Option<String> {
     const IS_DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
-    if claim.spec.storage_class_name.is_some() {
+    if claim.has_class() {
         return None;
     }
     let all = classes.iter().rev().map(|c| &c.metadata);
@@ -160,5 +160,18 @@ mod tests {
             why.as_deref(),
             Some("the volume is marked for deletion \"v\"")
         );
+    }
+
+    #[test]
+    fn an_empty_class_in_the_annotation_excludes_the_default_class() {
+        let annotations = json!({"storageclass.kubernetes.io/is-default-class": "true"});
+        let class = json!({"metadata": {"name": "standard", "annotations": annotations}});
+        let class: StorageClass = serde_json::from_value(class).expect("a class");
+        let classes = [Arc::new(class)];
+        let mut claim = claim(json!({"storageClassName": null}));
+        assert_eq!(default_class(&claim, &classes).as_deref(), Some("standard"));
+        let key = "volume.beta.kubernetes.io/storage-class";
+        claim.metadata.annotations.insert(key.into(), String::new());
+        assert_eq!(default_class(&claim, &classes), None);
     }
 }
