@@ -308,6 +308,22 @@ fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
     status
 }
 
+/// Whether the kubelet has stopped a container to restart it, and its restart policy alone would not restart it after this exit. The API
+/// server would not let such a container leave the state `terminated`.
+fn is_restarted_despite_policy(
+    input: &StatusInput<'_>,
+    container: &Container,
+    status: &ContainerStatus,
+) -> bool {
+    let pod = input.pod;
+    status.restart.is_some()
+        && status.should_be_restarted(pod, container)
+        && !container.should_restart_after_exit(status.exit_code, pod.spec.restart_policy)
+        && !pod.metadata.is_deleting()
+        && !pod.is_terminal()
+        && input.state.failure.is_none()
+}
+
 /// Computes a container's status. `is_init` is set for init containers other than sidecars; they are ready once they have succeeded.
 fn container_status(input: &StatusInput<'_>, container: &Container, is_init: bool) -> Value {
     let latest = input
@@ -366,6 +382,9 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
         } else if s.is_from_earlier_restart_round && !input.pod.metadata.is_deleting() {
             last_state = state;
             state = json!({"waiting": {"reason": "RestartingAllContainers"}});
+        } else if is_restarted_despite_policy(input, container, s) {
+            last_state = state;
+            state = waiting(input, container);
         }
     }
     if last_state.as_object().is_none_or(Map::is_empty)

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::pod_state::StatusReason;
-use crate::runtime_status::SandboxStatus;
+use crate::runtime_status::{RestartReason, SandboxStatus};
 
 #[allow(
     clippy::needless_pass_by_value,
@@ -355,4 +355,15 @@ fn a_pod_that_is_deleted_before_its_containers_have_run_fails() {
             phase
         );
     }
+}
+
+#[test]
+fn a_container_that_exits_cleanly_after_a_failed_probe_waits_for_its_restart() {
+    let test_pod = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "c"}]}));
+    let mut stopped = container("c", 0, ContainerState::Exited, 0);
+    stopped.restart = Some(RestartReason::ProbeFailed);
+    let pod_status = status(&test_pod, with_sandbox(vec![stopped]), Case::default());
+    let reported = &pod_status["containerStatuses"][0];
+    assert!(reported["state"]["waiting"].is_object(), "{reported}");
+    assert_eq!(reported["lastState"]["terminated"]["exitCode"], 0);
 }
