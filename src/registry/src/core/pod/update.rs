@@ -306,7 +306,7 @@ fn validate_container_transitions(errors: &mut Errors, at: &Path, new: &Value, o
     let containers = ["containers", "initContainers"].into_iter();
     let containers = containers.flat_map(|key| list(old, &["spec", key]));
     let mut rules = containers.flat_map(|c| list(c, &["restartPolicyRules"]));
-    if policy == "Always" || rules.any(|r| r["action"] == "RestartAllContainers") {
+    if rules.any(|r| r["action"] == "RestartAllContainers") {
         return;
     }
     for (list_name, specs) in [
@@ -321,11 +321,8 @@ fn validate_container_transitions(errors: &mut Errors, at: &Path, new: &Value, o
             let container_spec = list(old, &["spec", specs])
                 .iter()
                 .find(|c| text(c, &["name"]) == container);
-            let has_own_policy =
-                container_spec.is_some_and(|c| !text(c, &["restartPolicy"]).is_empty());
-            if has_own_policy
-                || (policy == "OnFailure" && int(ended, &["exitCode"]).unwrap_or_default() != 0)
-            {
+            let exit_code = int(ended, &["exitCode"]).unwrap_or_default();
+            if should_restart(container_spec.unwrap_or(&Value::Null), policy, exit_code) {
                 continue;
             }
             let new_status = list(new, &["status", list_name])
@@ -343,6 +340,25 @@ fn validate_container_transitions(errors: &mut Errors, at: &Path, new: &Value, o
             }
         }
     }
+}
+
+/// Whether a container is restarted after an exit: by one of its rules, or else by its own policy, or else by the pod's policy (upstream's
+/// `ContainerShouldRestart`).
+fn should_restart(container: &Value, pod_policy: &str, exit_code: i64) -> bool {
+    let matches_exit = |rule: &Value| {
+        let codes = list(rule, &["exitCodes", "values"]);
+        let is_listed = codes.iter().any(|code| code.as_i64() == Some(exit_code));
+        text(rule, &["exitCodes", "operator"]) == if is_listed { "In" } else { "NotIn" }
+    };
+    let policy = match text(container, &["restartPolicy"]) {
+        "" => pod_policy,
+        own => own,
+    };
+    policy == "Always"
+        || (policy == "OnFailure" && exit_code != 0)
+        || list(container, &["restartPolicyRules"])
+            .iter()
+            .any(matches_exit)
 }
 
 #[cfg(test)]
@@ -477,5 +493,29 @@ mod tests {
             ),
             (0, 0, 1, 1)
         );
+    }
+
+    #[test]
+    fn the_policy_and_rules_of_a_container_decide_whether_it_can_restart() {
+        let rule = json!({"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}});
+        for (pod_policy, own_policy, code, errors) in [
+            ("Never", "Never", 1, 1),
+            ("Never", "Never", 42, 0),
+            ("Never", "OnFailure", 0, 1),
+            ("Never", "OnFailure", 1, 0),
+            ("Never", "Always", 0, 0),
+            ("Always", "Never", 1, 1),
+        ] {
+            let container =
+                json!({"name": "c", "restartPolicy": own_policy, "restartPolicyRules": [rule]});
+            let in_state = |state: Value| {
+                json!({"spec": {"restartPolicy": pod_policy, "containers": [container]},
+                    "status": {"containerStatuses": [{"name": "c", "state": state}]}})
+            };
+            let old = in_state(json!({"terminated": {"exitCode": code}}));
+            let new = in_state(json!({"running": {}}));
+            let found = validate_status(&new, &old).len();
+            assert_eq!(found, errors, "{pod_policy} {own_policy} {code}");
+        }
     }
 }
