@@ -377,9 +377,8 @@ impl Parser<'_> {
                 }
                 Token::Comma => values.push(String::new()),
                 Token::Close => {
-                    if values.is_empty() {
-                        values.push(String::new());
-                    }
+                    // The empty value precedes the parenthesis, in `()` as in `(x,)`.
+                    values.push(String::new());
                     break;
                 }
                 t => return Err(format!("found '{t}', expected: ',', ')' or identifier")),
@@ -479,6 +478,8 @@ mod tests {
             ("empty=", true),
             ("z=", false),
             ("a in (,b)", true),
+            ("empty in (x,)", true),
+            ("empty in (x)", false),
         ] {
             assert_eq!(
                 Selector::parse(text).expect(text).matches(&labels),
