@@ -322,7 +322,7 @@ impl PodWorkers {
                 target_id,
             )
         };
-        let services = self.service_env(pod);
+        let services = self.service_env(pod)?;
         let env = env::container_variables(
             pod,
             container,
@@ -407,9 +407,15 @@ impl PodWorkers {
         }
     }
 
-    /// Returns the environment variables for the Services in the pod's namespace, and always for `default/kubernetes`.
-    fn service_env(&self, pod: &Pod) -> BTreeMap<String, String> {
+    /// Returns the environment variables for the Services in the pod's namespace, and always for `default/kubernetes`. Fails until the
+    /// Services have been listed, except for static pods, which start without an API server.
+    fn service_env(&self, pod: &Pod) -> Result<BTreeMap<String, String>, StartError> {
         let inner = &self.0;
+        if !pod.is_static && !inner.services.has_synced() {
+            return Err(config_error(
+                "services have not yet been read at least once, cannot construct envvars",
+            ));
+        }
         let ns = &pod.metadata.namespace;
         let linked = if pod.spec.enable_service_links == Some(false) {
             Vec::new()
@@ -421,6 +427,6 @@ impl PodWorkers {
             .get("default", "kubernetes")
             .filter(|_| ns != "default" || linked.is_empty());
         let all: Vec<&Service> = linked.iter().map(|s| &**s).chain(api.as_deref()).collect();
-        env::service_variables(all.into_iter())
+        Ok(env::service_variables(all.into_iter()))
     }
 }

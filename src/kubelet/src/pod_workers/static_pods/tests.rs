@@ -63,6 +63,7 @@ fn manifest(image: &str) -> String {
 async fn static_pods_run_without_the_pods_of_the_api() {
     let api = FakeApi::default();
     api.stop_serving(known::pods());
+    api.stop_serving(known::services());
     let test = StaticPodTest::start(api);
     test.wait_for_images(&["example/i:1"]).await;
     write(&test.dir, "web.yaml", &manifest("example/i:2"));

@@ -155,3 +155,17 @@ async fn events_name_the_ignored_fields_of_an_iscsi_volume() {
         .wait_for(known::events(), "reported", are_reported)
         .await;
 }
+
+#[tokio::test]
+async fn a_container_does_not_start_before_the_services_are_listed() {
+    let api = kontiki_reconcile::fake::FakeApi::default();
+    api.stop_serving(known::services());
+    let kubelet = TestKubelet::start_on(api, |_| {});
+    kubelet.put_pod("p", json!({}), &json!({}));
+    kubelet
+        .wait("p", "waited for the Services", |s| {
+            let message = s["containerStatuses"][0]["state"]["waiting"]["message"].as_str();
+            message.is_some_and(|m| m.contains("services have not yet been read"))
+        })
+        .await;
+}
