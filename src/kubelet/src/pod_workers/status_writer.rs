@@ -138,12 +138,12 @@ impl PodWorkers {
                         reported.written = Some(status);
                         reported.is_final |= is_final;
                     }
-                    Err(e) if e.is_not_found() => {}
                     Err(e) => {
                         let new = || Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
                         let backoff = reported.backoff.insert(previous.unwrap_or_else(new));
                         delay = backoff.next_delay();
-                        if !e.is_conflict() {
+                        // After these two errors, the watch is about to report the change or the deletion of the pod.
+                        if !e.is_conflict() && !e.is_not_found() {
                             let error = chain(e);
                             tracing::warn!(pod = pod.key(), error, "cannot write a pod's status");
                         }

@@ -169,3 +169,18 @@ async fn a_container_does_not_start_before_the_services_are_listed() {
         })
         .await;
 }
+
+#[tokio::test]
+async fn the_status_write_for_a_pod_that_is_not_found_backs_off() {
+    let kubelet = TestKubelet::start();
+    kubelet.api.fail_when(|request| {
+        let not_found = kontiki_api::ApiError::not_found(known::pods(), "p");
+        (request.subresource == "status").then_some(CallError::Refused(not_found))
+    });
+    let uid = kubelet.put_pod("p", json!({}), &json!({}));
+    let backs_off = || {
+        let state = kubelet.workers.0.states.get(&uid);
+        state.is_some_and(|s| s.lock().status.backoff.is_some())
+    };
+    until("the status write backs off", backs_off).await;
+}
