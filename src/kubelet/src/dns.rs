@@ -27,22 +27,28 @@ fn parse_resolv_conf(resolv_conf: &str) -> cri::DnsConfig {
         let mut words = line.split_whitespace();
         match words.next() {
             Some("nameserver") => out.servers.extend(words.next().map(str::to_owned)),
-            // Some libraries do not accept a trailing dot. A lone dot is the root domain.
+            // Some libraries accept neither a trailing dot nor the root domain, which is a lone dot.
             Some("search") => {
-                let without_dot = |w: &str| {
-                    w.strip_suffix('.')
-                        .filter(|w| !w.is_empty())
-                        .map(str::to_owned)
-                };
                 out.searches = words
-                    .map(|w| without_dot(w).unwrap_or_else(|| w.to_owned()))
+                    .filter(|w| *w != ".")
+                    .map(|w| w.strip_suffix('.').unwrap_or(w).to_owned())
                     .collect();
             }
-            Some("options") => out.options = words.map(str::to_owned).collect(),
+            Some("options") => {
+                for option in words {
+                    set_option(&mut out.options, option.to_owned());
+                }
+            }
             _ => {}
         }
     }
     out
+}
+
+/// Adds an option, `name` or `name:value`. It replaces an option of the same name.
+fn set_option(options: &mut Vec<String>, option: String) {
+    options.retain(|old| old.split(':').next() != option.split(':').next());
+    options.push(option);
 }
 
 /// The resolver configuration of the pod's policy.
@@ -89,9 +95,7 @@ fn add_pod_config(out: &mut cri::DnsConfig, pod_config: &DnsConfig) {
             Some(value) if !value.is_empty() => format!("{}:{value}", option.name),
             _ => option.name.clone(),
         };
-        let same = |old: &String| old.split(':').next() == Some(option.name.as_str());
-        out.options.retain(|old| !same(old));
-        out.options.push(text);
+        set_option(&mut out.options, text);
     }
 }
 
@@ -248,5 +252,12 @@ mod tests {
             "{messages:?}"
         );
         assert!(messages[0].ends_with(&long[27]), "{messages:?}");
+    }
+
+    #[test]
+    fn the_root_domain_is_not_searched_and_options_lines_are_merged() {
+        let config = parse_resolv_conf("search . a.b.\noptions ndots:1 edns0\noptions ndots:2\n");
+        assert_eq!(config.searches, ["a.b"]);
+        assert_eq!(config.options, ["edns0", "ndots:2"]);
     }
 }
