@@ -18,6 +18,8 @@ pub struct DownwardContext {
     pub node_cpu_millis: i64,
     /// The node's allocatable memory.
     pub node_memory_bytes: i64,
+    /// The node's allocatable ephemeral storage.
+    pub node_storage_bytes: i64,
 }
 
 /// The value of a pod's field.
@@ -89,6 +91,7 @@ pub fn resource_value(
     let node_allocatable = match name {
         "cpu" => Quantity::from_millis(context.node_cpu_millis),
         "memory" => Quantity::from_bytes(context.node_memory_bytes),
+        "ephemeral-storage" => Quantity::from_bytes(context.node_storage_bytes),
         _ => Quantity::ZERO,
     };
     let value = match kind {
@@ -142,6 +145,7 @@ mod tests {
         let context = DownwardContext {
             node_cpu_millis: 4000,
             node_memory_bytes: 1 << 30,
+            node_storage_bytes: 8 << 30,
             ..DownwardContext::default()
         };
         let q = |s: &str| s.parse::<Quantity>().expect("a quantity");
@@ -158,6 +162,10 @@ mod tests {
             Ok("64".into())
         );
         let bare = Container::default();
+        assert_eq!(
+            resource_value(&bare, "limits.ephemeral-storage", q("1Gi"), &context),
+            Ok("8".into())
+        );
         assert_eq!(
             resource_value(&bare, "limits.memory", q("1Mi"), &context),
             Ok("1024".into())

@@ -351,6 +351,7 @@ impl PodWorkers {
             host_ips: inner.config.node_ips(),
             node_cpu_millis: inner.machine.allocatable_cpu_millis(&inner.config),
             node_memory_bytes: inner.machine.allocatable_memory_bytes(&inner.config),
+            node_storage_bytes: inner.machine.allocatable_storage_bytes(&inner.config),
         }
     }
 
