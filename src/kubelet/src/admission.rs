@@ -227,7 +227,9 @@ pub fn resize_rejection(
     config: &Config,
     machine: &MachineInfo,
 ) -> Option<StatusReason> {
-    let lacking = shortages(pod, others, config, machine).next()?;
+    // The first shortage that no termination can end takes precedence.
+    let lacking =
+        shortages(pod, others, config, machine).min_by_key(|s| s.requested <= s.capacity)?;
     if lacking.requested <= lacking.capacity {
         return Some(StatusReason {
             reason: "Deferred".into(),
@@ -282,6 +284,12 @@ mod tests {
         assert_eq!(reason(&all[1]).as_deref(), Some("Deferred"));
         let infeasible = reason(&pod("b", "3"));
         assert_eq!(infeasible.as_deref(), Some("Infeasible"));
+        // The CPU can become free, but the memory cannot.
+        let requests = json!({"cpu": "600m", "memory": "2Gi"});
+        let spec = json!({"containers": [{"name": "c", "resources": {"requests": requests}}]});
+        let both: Pod =
+            serde_json::from_value(json!({"metadata": {"uid": "b"}, "spec": spec})).expect("a pod");
+        assert_eq!(reason(&both).as_deref(), Some("Infeasible"));
     }
 
     #[test]
