@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_base::{Clock, SystemClock};
 use kontiki_reconcile::{CallError, Client};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -32,6 +34,13 @@ pub struct ServiceAccountToken {
     pub expiration_timestamp: String,
 }
 
+impl ServiceAccountToken {
+    fn has_expired(&self, now: Timestamp) -> bool {
+        let expires_at = self.expiration_timestamp.parse::<Timestamp>();
+        expires_at.is_ok_and(|at| at < now)
+    }
+}
+
 struct CachedToken {
     token: ServiceAccountToken,
     renew_at: Instant,
@@ -52,10 +61,10 @@ impl TokenCache {
         }
     }
 
-    /// A token of the pod's service account for an audience. If the renewal of a cached token fails, that token is returned.
+    /// A token of the pod's service account for an audience. If the renewal of a cached token fails, that token is returned until it expires.
     ///
     /// # Errors
-    /// The API server issues no token, and none is cached.
+    /// The API server issues no token, and no valid token is cached.
     pub async fn get(
         &self,
         pod: &Pod,
@@ -96,7 +105,7 @@ impl TokenCache {
                 );
                 Ok(token)
             }
-            (Err(e), Some((token, _))) => {
+            (Err(e), Some((token, _))) if !token.has_expired(SystemClock.now()) => {
                 tracing::warn!(
                     pod = pod.key(),
                     error = kontiki_base::chain(&e),
@@ -104,7 +113,7 @@ impl TokenCache {
                 );
                 Ok(token)
             }
-            (Err(e), None) => Err(e),
+            (Err(e), _) => Err(e),
         }
     }
 
@@ -178,6 +187,7 @@ mod tests {
         given: AtomicU32,
         down: AtomicBool,
         body: Mutex<Value>,
+        expiration_timestamp: &'static str,
     }
 
     fn down() -> CallError {
@@ -199,9 +209,8 @@ mod tests {
             );
             *self.body.lock() = serde_json::from_slice(&q.body).expect("JSON");
             let n = self.given.fetch_add(1, Ordering::SeqCst);
-            Ok(Bytes::from(
-                json!({"status": {"token": format!("token-{n}")}}).to_string(),
-            ))
+            let status = json!({"token": format!("token-{n}"), "expirationTimestamp": self.expiration_timestamp});
+            Ok(Bytes::from(json!({"status": status}).to_string()))
         }
 
         async fn list(&self, _: &'static Resource, _: ListParams) -> Result<ListPage, CallError> {
@@ -219,7 +228,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_token_is_cached_until_its_renewal_succeeds() {
-        let api = Arc::new(TokenApi::default());
+        let api = Arc::new(TokenApi {
+            expiration_timestamp: "3000-01-01T00:00:00Z",
+            ..TokenApi::default()
+        });
         let tokens = TokenCache::new(Client::new(api.clone(), "kubelet"));
         let pod: Pod = serde_json::from_value(
             json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}}),
@@ -245,5 +257,20 @@ mod tests {
             tokens.get(&pod, Some("x"), 3600).await.expect("renewed"),
             first
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_expired_token_is_not_returned_if_its_renewal_fails() {
+        let api = Arc::new(TokenApi {
+            expiration_timestamp: "2000-01-01T00:00:00Z",
+            ..TokenApi::default()
+        });
+        let tokens = TokenCache::new(Client::new(api.clone(), "kubelet"));
+        let pod: Pod =
+            serde_json::from_value(json!({"metadata": {"namespace": "n"}})).expect("a pod");
+        tokens.get(&pod, None, 3600).await.expect("issued");
+        tokio::time::advance(Duration::from_secs(3601)).await;
+        api.down.store(true, Ordering::SeqCst);
+        assert!(tokens.get(&pod, None, 3600).await.is_err());
     }
 }
