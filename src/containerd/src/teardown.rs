@@ -45,7 +45,7 @@ pub async fn remove_all(config: &ContainerdConfig, keep_images: bool) {
         tokio::time::sleep(KILL_POLL_INTERVAL).await;
     }
     for dir in [&config.state, &config.root] {
-        for mount in KernelMounts.mount_points_under(dir).unwrap_or_default() {
+        for mount in KernelMounts.mount_points_inside(dir).unwrap_or_default() {
             if let Err(e) = KernelMounts.unmount(&mount) {
                 tracing::warn!(error = kontiki_base::chain(&e), "cannot remove a mount");
             }

@@ -85,6 +85,19 @@ pub trait Mounts: Send + Sync + 'static {
     /// The list of mounts cannot be read.
     fn mount_points_under(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError>;
 
+    /// The mount points below a directory whose path can contain symlinks, the deepest first. The directory itself is left out, because it
+    /// can be the mount point of a data disk.
+    ///
+    /// # Errors
+    /// The list of mounts cannot be read.
+    fn mount_points_inside(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
+        // The kernel lists mount points without symlinks.
+        let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+        let mut found = self.mount_points_under(&dir)?;
+        found.retain(|mount| *mount != dir);
+        Ok(found)
+    }
+
     /// Whether the directory is a mount point.
     ///
     /// # Errors
@@ -368,5 +381,18 @@ mod tests {
         changed.expect("changed");
         assert!(of_target.contains(Flags::NOEXEC | Flags::NOATIME | Flags::NOSUID));
         assert!(!of_source.contains(Flags::NOEXEC));
+    }
+
+    #[test]
+    fn mount_points_inside_a_symlinked_directory_are_found() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let disk = dir.path().canonicalize().expect("there");
+        let (link, volume) = (disk.join("link"), disk.join("volume"));
+        std::os::unix::fs::symlink(&disk, &link).expect("linked");
+        let mounts = FakeMounts::default();
+        for target in [&disk, &volume] {
+            mounts.tmpfs(target, None, None).expect("mounted");
+        }
+        assert_eq!(mounts.mount_points_inside(&link).expect("listed"), [volume]);
     }
 }

@@ -39,10 +39,7 @@ pub(crate) async fn down(config: &Config, keep: Keep) -> Result<()> {
 pub(crate) async fn remove(config: &Config, keep: Keep, _lock: RunDirLock) -> Result<()> {
     let mut failures = remove_from_kernel(config, keep).await;
     for dir in [&config.data_dir, &config.run_dir] {
-        let mut mounts = KernelMounts.mount_points_under(dir).unwrap_or_default();
-        // The directory itself can be the mount point of a data disk.
-        mounts.retain(|m| m != dir);
-        for mount in mounts {
+        for mount in KernelMounts.mount_points_inside(dir).unwrap_or_default() {
             if let Err(e) = KernelMounts.unmount(&mount) {
                 failures.push(kontiki_base::chain(&e));
             }
@@ -113,12 +110,32 @@ async fn remove_pod_network(config: &Config, host: &HostNetwork) -> Result<()> {
     Ok(kontiki_network::cleanup(&network, host).await?)
 }
 
-/// Removes a directory. If it is a mount point, only its content is removed.
+/// Removes a directory. If it is a mount point or a symlink, only its content is removed.
 fn remove_dir(dir: &Path) -> std::io::Result<()> {
-    use std::io::ErrorKind::{NotFound, ResourceBusy};
+    use std::io::ErrorKind::{NotADirectory, NotFound, ResourceBusy};
     match kontiki_host::remove_tree(dir) {
         Err(e) if e.kind() == NotFound => Ok(()),
-        Err(e) if e.kind() == ResourceBusy && std::fs::read_dir(dir)?.next().is_none() => Ok(()),
+        Err(e)
+            if matches!(e.kind(), ResourceBusy | NotADirectory)
+                && std::fs::read_dir(dir)?.next().is_none() =>
+        {
+            Ok(())
+        }
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_symlinked_directory_is_emptied() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (disk, link) = (dir.path().join("disk"), dir.path().join("link"));
+        std::fs::create_dir_all(disk.join("state")).expect("created");
+        std::os::unix::fs::symlink(&disk, &link).expect("linked");
+        remove_dir(&link).expect("emptied");
+        assert_eq!(std::fs::read_dir(&disk).expect("kept").count(), 0);
     }
 }
