@@ -4,7 +4,7 @@
 use std::sync::OnceLock;
 
 use http::HeaderMap;
-use http::header::HeaderName;
+use http::header::{COOKIE, HeaderName};
 use regex::{Captures, Regex, RegexBuilder};
 
 use super::limits::REGEX_BYTES_MAX;
@@ -169,7 +169,9 @@ fn header_matches(headers: &HeaderMap, name: &HeaderName, pattern: &ValuePattern
         // Repeated headers are equivalent to one header with all their values.
         Some(second) => {
             let all: Vec<&str> = [first, second].into_iter().chain(values).collect();
-            pattern.matches(&all.join(","))
+            // HTTP/2 clients may send each cookie in its own field (RFC 9113, section 8.2.3).
+            let separator = if *name == COOKIE { "; " } else { "," };
+            pattern.matches(&all.join(separator))
         }
     }
 }
@@ -302,6 +304,22 @@ fn has_alternatives(pattern: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn repeated_cookies_are_joined_with_semicolons_and_other_headers_with_commas() {
+        for (name, joined) in [
+            ("cookie", "a=1; canary=always"),
+            ("x-list", "a=1,canary=always"),
+        ] {
+            let name = HeaderName::from_static(name);
+            let mut headers = HeaderMap::new();
+            for value in ["a=1", "canary=always"] {
+                headers.append(name.clone(), http::HeaderValue::from_static(value));
+            }
+            let pattern = ValuePattern::Exact(joined.into());
+            assert!(header_matches(&headers, &name, &pattern), "{name}");
+        }
+    }
 
     #[test]
     fn the_index_finds_what_a_scan_finds() {
