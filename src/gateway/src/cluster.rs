@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
 use kontiki_base::{Clock, Tasks};
@@ -63,6 +63,9 @@ pub(crate) struct PlanUpdate<'a> {
 #[async_trait]
 pub(crate) trait PlanObserver: Send + 'static {
     async fn observe(&mut self, update: PlanUpdate<'_>);
+
+    /// Called, possibly repeatedly, while it is certain that there is nothing to serve.
+    async fn observe_idle(&mut self) {}
 }
 
 /// The informers that determine whether there is anything to serve. They always run.
@@ -228,10 +231,22 @@ impl PlanUpdater {
             loop {
                 // Cleared before the check, so that no later change is lost.
                 changes.take();
+                // An empty cache that has not synced must not stop a proxy that serves Gateways.
+                let is_synced = roots.gateway_classes.has_synced() && roots.gateways.has_synced();
                 if roots.exists() {
                     break;
                 }
-                changes.changed().await;
+                if is_synced {
+                    observer.observe_idle().await;
+                }
+                let synced = join(
+                    roots.gateway_classes.wait_for_sync(),
+                    roots.gateways.wait_for_sync(),
+                );
+                tokio::select! {
+                    () = changes.changed() => {}
+                    _ = synced, if !is_synced => {}
+                }
             }
             let watches = self.tasks.child();
             let cluster = self.watch(&roots, changes, &watches).await;

@@ -37,7 +37,7 @@ pub trait ConfigReceiver: Send + Sync + 'static {
 pub struct Gateway;
 
 impl Gateway {
-    /// Starts watching Ingresses and Gateways. The proxy gets no configuration until one of them exists.
+    /// Starts watching Ingresses and Gateways. While none of them exists, the proxy has an empty configuration.
     ///
     /// # Errors
     /// The default certificate cannot be created.
@@ -130,6 +130,15 @@ impl PlanObserver for NodeObserver {
         self.refused = refused;
         self.is_applied = true;
     }
+
+    async fn observe_idle(&mut self) {
+        // The proxy process and the annotation of an earlier agent may remain.
+        if !self.is_applied {
+            self.shared.proxy.apply(GatewayConfig::default()).await;
+            self.shared.announcement.set(Vec::new());
+            self.is_applied = true;
+        }
+    }
 }
 
 impl NodeGateway {
@@ -172,6 +181,25 @@ mod tests {
     fn named(mut object: Value) -> Value {
         object["metadata"]["namespace"] = "shop".into();
         object
+    }
+
+    #[tokio::test]
+    async fn a_start_with_nothing_to_serve_clears_the_proxy_and_the_annotation() {
+        let (api, tasks) = (FakeApi::default(), Tasks::default());
+        let options = GatewayOptions {
+            node_name: "n1".into(),
+            http_port: 80,
+            https_port: 443,
+        };
+        let metadata = json!({"name": "n1", "annotations": {PORTS_ANNOTATION: "80,443"}});
+        api.put(known::nodes(), json!({"metadata": metadata}));
+        let proxy = Arc::new(FakeProxy(watch::Sender::new(None)));
+        Gateway::start(&options, &api.api(), proxy.clone(), &tasks).expect("it starts");
+        let is_cleared =
+            |nodes: &[Value]| nodes[0]["metadata"]["annotations"][PORTS_ANNOTATION].is_null();
+        api.wait_for(known::nodes(), "cleared", is_cleared).await;
+        assert_eq!(*proxy.0.borrow(), Some(GatewayConfig::default()));
+        tasks.stop().await;
     }
 
     #[tokio::test]
