@@ -127,6 +127,11 @@ impl EndpointSet {
         }
     }
 
+    /// The addresses of all endpoints.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.endpoints.iter().map(|endpoint| endpoint.address)
+    }
+
     /// Chooses the less busy of two random endpoints that are not in `tried`. Endpoints that refuse connections are chosen only if there
     /// are no others. Returns `None` if no endpoint is left.
     pub(crate) fn choose(&self, tried: &[SocketAddr]) -> Option<InFlightGuard> {
@@ -240,6 +245,11 @@ impl<T> WeightedChoice<T> {
             items.push((total, make(backend)));
         }
         WeightedChoice { items, total }
+    }
+
+    /// All items that can be chosen.
+    pub(crate) fn items(&self) -> impl Iterator<Item = &T> {
+        self.items.iter().map(|(_, item)| item)
     }
 
     /// Chooses a random item by weight; `None` if there is none.

@@ -1,8 +1,10 @@
-//! Proxies UDP. Each client gets its own socket to one endpoint, and keeps that endpoint as long as it sends datagrams.
+//! Proxies UDP. Each client gets its own socket to one endpoint, and keeps that endpoint as long as it sends datagrams and the endpoint
+//! belongs to a backend of the port.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kontiki_base::CancellationToken;
 use tokio::net::UdpSocket;
@@ -13,9 +15,12 @@ use super::limits::{UDP_CLIENTS_MAX, UDP_IDLE_TIMEOUT};
 
 /// The longest datagram.
 const DATAGRAM_BYTES_MAX: usize = 65_535;
+/// How often idle sessions and the sessions of removed endpoints are ended.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
 struct Session {
     socket: Arc<UdpSocket>,
+    endpoint: SocketAddr,
     last_used: Instant,
     /// Stops the task that forwards replies.
     end: CancellationToken,
@@ -37,13 +42,14 @@ pub(crate) async fn serve(
     let socket = Arc::new(socket);
     let mut sessions: HashMap<SocketAddr, Session> = HashMap::new();
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-    let mut next_cleanup = Instant::now() + UDP_IDLE_TIMEOUT;
+    let mut next_cleanup = Instant::now() + CLEANUP_INTERVAL;
     loop {
         let received = tokio::select! {
             received = socket.recv_from(&mut buffer) => received,
             () = tokio::time::sleep_until(next_cleanup), if !sessions.is_empty() => {
-                sessions.retain(|_, s| s.last_used.elapsed() < UDP_IDLE_TIMEOUT);
-                next_cleanup = Instant::now() + UDP_IDLE_TIMEOUT / 2;
+                let (now, endpoints) = (Instant::now(), endpoint_addresses(&shared, port));
+                sessions.retain(|_, s| now - s.last_used < UDP_IDLE_TIMEOUT && endpoints.contains(&s.endpoint));
+                next_cleanup = now + CLEANUP_INTERVAL;
                 continue;
             }
             () = closed.cancelled() => return,
@@ -71,6 +77,17 @@ pub(crate) async fn serve(
     }
 }
 
+/// The endpoints of all backends of a port.
+fn endpoint_addresses(shared: &Shared, port: u16) -> HashSet<SocketAddr> {
+    let mut addresses = HashSet::new();
+    if let Some(backends) = shared.streams.read().get(&port) {
+        for backend in backends.items() {
+            addresses.extend(backend.endpoints().addresses());
+        }
+    }
+    addresses
+}
+
 async fn open(
     shared: &Arc<Shared>,
     listener: &Arc<UdpSocket>,
@@ -89,6 +106,7 @@ async fn open(
     socket.connect(endpoint).await.ok()?;
     let session = Session {
         socket: socket.clone(),
+        endpoint,
         last_used: Instant::now(),
         end: CancellationToken::new(),
     };

@@ -1,6 +1,7 @@
 //! Tests that the proxy forwards gRPC over HTTP/2, WebSocket upgrades, TCP streams and UDP datagrams.
 
 use std::convert::Infallible;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
@@ -11,6 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use kontiki_gateway::config::{Backend, BackendProtocol, HttpRoute, ListenerProtocol};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::time::timeout;
 
 use crate::{Gateway, endpoints, to_web};
 
@@ -177,5 +179,35 @@ async fn streams_and_datagrams_reach_their_backend() {
         let mut buffer = [0; 100];
         let length = client.recv(&mut buffer).await.expect("an answer");
         assert_eq!(&buffer[..length], text);
+    }
+}
+
+#[tokio::test]
+async fn a_udp_client_leaves_an_endpoint_that_was_removed() {
+    let gateway = Gateway::start(ListenerProtocol::Udp);
+    let client = UdpSocket::bind("127.0.0.1:0").await.expect("bound");
+    let listener = ("127.0.0.1", gateway.port);
+    let first = UdpSocket::bind("127.0.0.1:0").await.expect("bound");
+    let second = UdpSocket::bind("127.0.0.1:0").await.expect("bound");
+    // The first socket stays open, so no send error ends the session.
+    for endpoint in [&first, &second] {
+        let address = endpoint.local_addr().expect("an address");
+        gateway.update(|config| {
+            config.streams.insert(gateway.port, to_web());
+            config.backends.insert("web".into(), endpoints(&[address]));
+        });
+        let send_until_received = async {
+            let mut buffer = [0; 16];
+            loop {
+                client.send_to(b"ping", listener).await.expect("sent");
+                let received = timeout(Duration::from_millis(50), endpoint.recv_from(&mut buffer));
+                if received.await.is_ok() {
+                    break;
+                }
+            }
+        };
+        timeout(Duration::from_secs(30), send_until_received)
+            .await
+            .expect("the current endpoint receives the datagrams");
     }
 }
