@@ -62,8 +62,7 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
     let (q, s) = (queue.clone(), services.clone());
     services.add_event_handler(move |e| {
         q.add(key_of(&e.object().metadata));
-        // Another Service may wait for an address or port that this one has released.
-        if !matches!(e, Event::Added(_)) && plan::is_managed(e.object()) {
+        if affects_other_services(e) {
             enqueue_all(&q, &s);
         }
     });
@@ -92,6 +91,15 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
         config,
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+}
+
+/// Whether the Service may have released or claimed an address or port that another Service wants.
+fn affects_other_services(event: &Event<Service>) -> bool {
+    match event {
+        Event::Added(_) => false,
+        Event::Updated { old, new } => plan::is_managed(old) || plan::is_managed(new),
+        Event::Deleted(service) => plan::is_managed(service),
+    }
 }
 
 fn enqueue_all(queue: &WorkQueue<Key>, services: &Informer<Service>) {
@@ -210,5 +218,31 @@ impl ServiceLbController {
             .await?;
         self.services.observe_write(&written);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn service(kind: &str, deleted_at: Option<&str>) -> Arc<Service> {
+        let metadata = json!({"name": "web", "deletionTimestamp": deleted_at});
+        let service = json!({"metadata": metadata, "spec": {"type": kind}});
+        Arc::new(serde_json::from_value(service).expect("a Service"))
+    }
+
+    #[test]
+    fn a_service_that_stops_being_a_load_balancer_affects_the_others() {
+        let managed = service("LoadBalancer", None);
+        let deleting = service("LoadBalancer", Some("2026-01-01T00:00:00Z"));
+        let internal = service("ClusterIP", None);
+        let affects = |old: &Arc<Service>, new: &Arc<Service>| {
+            let (old, new) = (old.clone(), new.clone());
+            affects_other_services(&Event::Updated { old, new })
+        };
+        assert!(affects(&managed, &internal));
+        assert!(affects(&managed, &deleting));
+        assert!(affects(&internal, &managed));
+        assert!(!affects(&internal, &internal));
     }
 }
