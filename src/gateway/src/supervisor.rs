@@ -289,7 +289,10 @@ impl Supervisor {
                         error = chain(&error),
                         "a port of the gateway cannot be bound"
                     );
-                    self.sockets.remove(port);
+                    // The port may have changed between TCP and UDP, and the process still has the old socket.
+                    if self.sockets.remove(port).is_some() {
+                        changes.closed.push(Change::Close { port: *port });
+                    }
                     changes.refused.insert(*port);
                 }
             }
@@ -334,5 +337,29 @@ impl Supervisor {
                 self.schedule_restart();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, UdpSocket};
+
+    use super::*;
+
+    #[test]
+    fn the_old_listener_closes_when_the_new_protocol_cannot_be_bound() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut supervisor = Supervisor::new(GatewayProxyOptions::new(dir.path(), None, false));
+        let taken = UdpSocket::bind("0.0.0.0:0").expect("bound");
+        let port = taken.local_addr().expect("an address").port();
+        let old_socket = OwnedFd::from(TcpListener::bind("127.0.0.1:0").expect("bound"));
+        supervisor.sockets.insert(port, Arc::new(old_socket));
+        supervisor
+            .config
+            .listeners
+            .insert(port, ListenerProtocol::Tcp);
+        let changes = supervisor.change_listeners(&BTreeMap::from([(port, ListenerProtocol::Udp)]));
+        assert_eq!(changes.refused, BTreeSet::from([port]));
+        assert!(matches!(changes.closed[..], [Change::Close { port: closed }] if closed == port));
     }
 }
