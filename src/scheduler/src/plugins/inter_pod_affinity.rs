@@ -284,8 +284,11 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     match event {
         ClusterEvent::PodAssigned(other) => selects(terms, pod, other),
         ClusterEvent::PodUpdated { old, new } => {
-            let gained = !selects(terms, pod, old) && selects(terms, pod, new);
-            gained || (selects(anti_terms, pod, old) && !selects(anti_terms, pod, new))
+            // Each anti-affinity term blocks the pod by itself.
+            let mut pod_terms = anti_terms.iter().map(std::slice::from_ref);
+            // A lost match counts too: the pod may now be the first of its group.
+            selects(terms, pod, old) != selects(terms, pod, new)
+                || pod_terms.any(|t| selects(t, pod, old) && !selects(t, pod, new))
         }
         ClusterEvent::PodRemoved(other) => {
             let other_terms = &other.spec.affinity.pod_anti_affinity.required;
@@ -305,6 +308,8 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use serde_json::{Value, json};
 
     use super::super::testing::{cluster, fits, node, pod};
@@ -403,5 +408,22 @@ mod tests {
             );
             assert_eq!(scores(&web, &c), want, "{kind}");
         }
+    }
+
+    #[test]
+    fn a_pod_is_retried_when_another_pod_stops_matching_a_term() {
+        let relabelled = |old: &str, new: &str| {
+            let labelled = |app: &str| Arc::new(pod("o", &json!({"app": app}), &json!({})));
+            let (old, new) = (labelled(old), labelled(new));
+            ClusterEvent::PodUpdated { old, new }
+        };
+        let list =
+            json!({"requiredDuringSchedulingIgnoredDuringExecution": [term("db"), term("cache")]});
+        let spec = json!({"affinity": {"podAntiAffinity": list}});
+        let blocked = pod("p", &json!({}), &spec);
+        assert!(may_become_schedulable(&blocked, &relabelled("db", "web")));
+        assert!(!may_become_schedulable(&blocked, &relabelled("web", "db")));
+        let first = pod_with("p", "db", "podAffinity", &term("db"));
+        assert!(may_become_schedulable(&first, &relabelled("db", "web")));
     }
 }
