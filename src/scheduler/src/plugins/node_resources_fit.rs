@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use super::{Plugin, Reasons, Rejection};
 use crate::cache::NodeInfo;
 use crate::cluster_event::ClusterEvent;
+use crate::devices::extended::has_device_plugin_for;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
 use crate::resources::Resources;
@@ -121,11 +122,15 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
             want.needs_any_of(&old.spec.request.excess(&new.spec.request))
         }
         ClusterEvent::NodeChanged { old, new } => {
+            // Classes are not resolved here: a DeviceClass may back any extended resource that the node has no device plugin for.
+            let resources = pod.extended_requests.iter().map(|r| &r.resource);
+            let claimed = resources.filter(|r| !has_device_plugin_for(new, r));
             let has_more = old.as_ref().is_none_or(|old| {
                 new.pods_max > old.pods_max
                     || want.needs_any_of(&new.allocatable.excess(&old.allocatable))
+                    || claimed.clone().any(|r| has_device_plugin_for(old, r))
             });
-            has_more && filter(pod, new, &NodeInfo::default()).is_ok()
+            has_more && filter_ignoring_claimed(pod, new, &NodeInfo::default(), claimed).is_ok()
         }
         _ => false,
     }
@@ -195,6 +200,23 @@ mod tests {
         info.add(Arc::new(requesting("1", "2Gi")));
         assert_eq!(score(&p, &n, &info), 50);
         assert_eq!(score(&requesting("9", "2Gi"), &n, &info), 25);
+    }
+
+    #[test]
+    fn a_node_without_a_device_plugin_may_fit_a_pod_with_an_extended_resource() {
+        let is_retried = |cpu: &str, old: Option<Arc<SchedulerNode>>| {
+            let requests = json!({"cpu": cpu, "x.io/gpu": "2"});
+            let spec = json!({"containers": [{"resources": {"requests": requests}}]});
+            let new = Arc::new(node("n", &json!({}), &json!({})));
+            let event = ClusterEvent::NodeChanged { old, new };
+            may_become_schedulable(&pod("p", &json!({}), &spec), &event)
+        };
+        assert!(is_retried("4", None));
+        assert!(!is_retried("5", None), "the node has too few CPUs");
+        let mut old = node("n", &json!({}), &json!({}));
+        assert!(!is_retried("4", Some(Arc::new(old.clone()))));
+        old.allocatable.extended.insert("x.io/gpu".to_owned(), 1);
+        assert!(is_retried("4", Some(Arc::new(old))), "the plugin is gone");
     }
 
     proptest! {
