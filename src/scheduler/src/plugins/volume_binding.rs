@@ -164,6 +164,22 @@ pub fn volumes_to_bind(
     chosen.unwrap_or_default()
 }
 
+/// Whether a volume can be provisioned for a claim on a node.
+pub fn can_provision(
+    claim: &Arc<PersistentVolumeClaim>,
+    node: &SchedulerNode,
+    storage: &StorageObjects,
+) -> bool {
+    storage.class_of(claim).is_some_and(|class| {
+        let delayed = DelayedClaim {
+            claim: claim.clone(),
+            class: class.clone(),
+            candidates: Vec::new(),
+        };
+        delayed.provision_conflict(node, storage).is_none()
+    })
+}
+
 fn find_claim(
     pod: &Pod,
     claim: &PodPvc,

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use super::SchedulingLoop;
 use crate::cache::SchedulerCache;
 use crate::plugins::Plugin;
-use crate::plugins::volume_binding::volumes_to_bind;
+use crate::plugins::volume_binding::{can_provision, volumes_to_bind};
 use crate::pod::Pod;
 use crate::volumes::PodPvc;
 
@@ -72,7 +72,7 @@ impl SchedulingLoop {
                 reserved.insert(claim.metadata.uid.clone(), name);
             } else if claim.selected_node().is_none() {
                 // A node that was selected for another pod of the claim is not replaced: its volume may exist already.
-
+                self.check_provisioning(&claim, node)?;
                 self.write_selected_node(&claim, node).await?;
             }
         }
@@ -105,6 +105,22 @@ impl SchedulingLoop {
         let volumes = s.cache.storage.volumes_for(claim);
         let reserved = volumes.into_iter().find(|v| v.is_reserved_for(claim));
         (reserved, s.cache.storage.reserved_for(claim).cloned())
+    }
+
+    /// Fails if no volume can be provisioned for a claim on the node. This happens when a change of its reserved volume has cancelled the
+    /// reservation. A selected node would then keep the claim from all existing volumes.
+    fn check_provisioning(
+        &self,
+        claim: &Arc<PersistentVolumeClaim>,
+        node: &str,
+    ) -> Result<(), BindVolumesError> {
+        let state = self.state.lock();
+        let node = state.cache.node(node).and_then(|i| i.node.as_ref());
+        if node.is_some_and(|n| can_provision(claim, n, &state.cache.storage)) {
+            Ok(())
+        } else {
+            Err(BindVolumesError::NodeRejected)
+        }
     }
 
     fn is_reserved(&self, volume: &str, claim: &PersistentVolumeClaim) -> bool {

@@ -93,3 +93,37 @@ async fn a_pod_follows_a_volume_that_was_provisioned_on_another_node() {
     assert_eq!(bound(&fake.objects(known::pods())), ["b"]);
     tasks.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_gets_a_volume_that_changed_while_it_was_reserved() {
+    let fake = FakeApi::default();
+    let volumes = known::persistentvolumes();
+    let class = json!({"metadata": {"name": "c"}, "provisioner": "kubernetes.io/no-provisioner",
+        "volumeBindingMode": "WaitForFirstConsumer"});
+    fake.put(known::storageclasses(), class);
+    fake.put(known::nodes(), node("a", "2"));
+    let names = ["first", "second"];
+    for name in names {
+        let claim = json!({"metadata": {"namespace": "ns", "name": name}, "spec": {"storageClassName": "c"}});
+        fake.put(known::persistentvolumeclaims(), claim);
+        let volume = json!({"metadata": {"name": name}, "spec": {"storageClassName": "c"}, "status": {"phase": "Available"}});
+        fake.put(volumes, volume);
+    }
+    let mut user = pod("p", "1");
+    let mounts =
+        names.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    user["spec"]["volumes"] = json!(mounts);
+    fake.put(known::pods(), user);
+    fake.set_latency(Duration::from_millis(200));
+    let tasks = start(&fake);
+    // The clock is paused: the second volume changes while the reservation of the first is being written.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    let mut second = fake.objects(volumes).remove(1);
+    second["metadata"]["labels"] = json!({"changed": "yes"});
+    fake.put(volumes, second);
+    fake.wait_for(volumes, "be reserved", |all| {
+        all.iter().all(|v| v["spec"]["claimRef"].is_object())
+    })
+    .await;
+    tasks.stop().await;
+}
