@@ -56,17 +56,15 @@ impl ProgramLog {
     /// Logs the output of the program until its end.
     async fn record(&self, output: impl AsyncRead + Unpin) -> io::Result<()> {
         let mut output = BufReader::new(output);
-        let (mut file, mut size) = self.open().await?;
-        let mut line = Vec::new();
+        let mut file = self.open().await.ok();
+        let (mut line, mut is_failing) = (Vec::new(), false);
         while output.read_until(b'\n', &mut line).await? > 0 {
-            if size > LOG_BYTES_MAX {
-                tokio::fs::rename(&self.path, self.path.with_extension("old.log")).await?;
-                (file, size) = self.open().await?;
+            // A full disk must not stop the reading, or the program's writes to its output would fail.
+            let result = self.append(&mut file, &line).await;
+            if !is_failing && let Err(e) = &result {
+                tracing::error!(log = %self.path.display(), error = %e, "cannot write the log");
             }
-            // A full disk must not stop the reading, or the program would block on its output.
-            if file.write_all(&line).await.is_ok() && file.flush().await.is_ok() {
-                size += line.len() as u64;
-            }
+            is_failing = result.is_err();
             let text = String::from_utf8_lossy(&line).trim_end().to_owned();
             let mut lines = self.lines.lock();
             if lines.len() == LINES_MAX {
@@ -75,6 +73,22 @@ impl ProgramLog {
             lines.push_back(text);
             line.clear();
         }
+        Ok(())
+    }
+
+    /// Appends a line to the open file, which is given with its size. After an error the file is closed, and the next call opens it again.
+    async fn append(&self, opened: &mut Option<(File, u64)>, line: &[u8]) -> io::Result<()> {
+        let (mut file, mut size) = match opened.take() {
+            Some(opened) => opened,
+            None => self.open().await?,
+        };
+        if size > LOG_BYTES_MAX {
+            tokio::fs::rename(&self.path, self.path.with_extension("old.log")).await?;
+            (file, size) = self.open().await?;
+        }
+        file.write_all(line).await?;
+        file.flush().await?;
+        *opened = Some((file, size + line.len() as u64));
         Ok(())
     }
 
@@ -147,7 +161,7 @@ async fn run(
             result = &mut recording, if !is_recorded => {
                 is_recorded = true;
                 if let Err(e) = result {
-                    tracing::error!(log = %log.path.display(), error = %e, "cannot write the log");
+                    tracing::error!(error = %e, "cannot read the output of the program");
                 }
             }
         }
@@ -212,5 +226,18 @@ mod tests {
         };
         tokio::join!(running, stopping);
         assert_eq!(log.tail(2), ["up", "bye"]);
+    }
+
+    #[tokio::test]
+    async fn output_is_read_although_the_log_cannot_be_opened_or_rotated() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let full = std::fs::File::create(dir.path().join("full.log")).expect("a file");
+        full.set_len(LOG_BYTES_MAX + 1).expect("a sparse file");
+        std::fs::create_dir(dir.path().join("full.old.log")).expect("a directory");
+        for name in ["missing/node.log", "full.log"] {
+            let log = ProgramLog::new(dir.path().join(name));
+            log.record("one\ntwo\n".as_bytes()).await.expect("read");
+            assert_eq!(log.tail(2), ["one", "two"], "{name}");
+        }
     }
 }
