@@ -247,7 +247,7 @@ pub struct LinkConfig {
     /// Routes through this link.
     #[serde(default, skip_serializing_if = "is_default")]
     pub routes: Vec<RouteConfig>,
-    /// The MTU in bytes.
+    /// The MTU in bytes. It takes precedence over the MTU from DHCP.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mtu: Option<u32>,
 }

@@ -37,6 +37,7 @@ const REQUESTED_OPTIONS: [OptionCode; 8] = [
 
 /// A lease with its options.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(test, derive(Default))]
 pub struct Lease {
     /// The address with its prefix.
     pub address: Ipv4Net,

@@ -1,0 +1,100 @@
+//! Unit tests of the matching of links, and of their static and DHCP configuration.
+
+use kontiki_host::HostNetwork;
+use kontiki_machine::config::RouteConfig;
+
+use super::*;
+
+fn present() -> Vec<PresentLink> {
+    vec![
+        ("eth0".into(), Mac([2, 0, 0, 0, 0, 1])),
+        ("eth1".into(), Mac([2, 0, 0, 0, 0, 0xab])),
+    ]
+}
+
+#[test]
+fn links_are_matched_by_name_and_mac_address() {
+    let mut config = NetworkConfig::default();
+    let match_links = |c: &NetworkConfig| match_links(c, &present());
+    let names = |c: &NetworkConfig| -> Vec<String> {
+        let links = match_links(c).expect("all links exist");
+        links.into_iter().map(|((name, _), _)| name).collect()
+    };
+    assert_eq!(names(&config), ["eth0", "eth1"]);
+    config.links.push(LinkConfig {
+        mac: Some("02:00:00:00:00:AB".into()),
+        ..LinkConfig::default()
+    });
+    assert_eq!(names(&config), ["eth1"]);
+    config.links[0].name = Some("eth0".into());
+    let e = match_links(&config)
+        .expect_err("the MAC address differs")
+        .to_string();
+    assert!(
+        e.contains("eth0 with 02:00:00:00:00:AB") && e.contains("eth1 (02:"),
+        "{e}"
+    );
+}
+
+#[tokio::test]
+async fn static_addresses_and_routes_are_set() {
+    let (host, fake) = HostNetwork::fake();
+    fake.links.ensure_bridge("eth0").await.expect("made");
+    let (status, receiver) = watch::channel(LinkStatuses::new());
+    let manager = LinkManager {
+        link: "eth0".into(),
+        metric: METRIC_FIRST,
+        mtu_bytes: None,
+        links: host.links.clone(),
+        status: Arc::new(status),
+    };
+    let wanted = LinkConfig {
+        addresses: vec!["192.0.2.10/24".parse().expect("an address")],
+        routes: vec![
+            RouteConfig {
+                to: None,
+                via: "192.0.2.1".parse().expect("an address"),
+                metric: None,
+            },
+            RouteConfig {
+                to: Some("198.51.100.0/24".parse().expect("a network")),
+                via: "203.0.113.1".parse().expect("an address"),
+                metric: Some(7),
+            },
+        ],
+        ..LinkConfig::default()
+    };
+    manager.apply_static(&wanted).await.expect("set");
+    assert_eq!(receiver.borrow()["eth0"].addresses, wanted.addresses);
+    let routes = host
+        .links
+        .routes(kontiki_base::IpFamily::V4)
+        .await
+        .expect("a list");
+    let found: Vec<_> = routes
+        .iter()
+        .map(|r| (r.destination.prefix_len(), r.metric, r.onlink))
+        .collect();
+    assert_eq!(found, [(0, METRIC_FIRST, false), (24, 7, true)]);
+}
+
+#[tokio::test]
+async fn the_mtu_of_the_config_takes_precedence_over_a_lease() {
+    let (host, fake) = HostNetwork::fake();
+    fake.links.ensure_bridge("eth0").await.expect("made");
+    let mut lease = Lease::default();
+    lease.address = "192.0.2.7/24".parse().expect("an address");
+    lease.mtu_bytes = Some(9000);
+    for (mtu_bytes, want) in [(None, 9000), (Some(1400), 1400)] {
+        let manager = LinkManager {
+            link: "eth0".into(),
+            metric: METRIC_FIRST,
+            mtu_bytes,
+            links: host.links.clone(),
+            status: Arc::new(watch::Sender::new(LinkStatuses::new())),
+        };
+        manager.apply_lease(&lease, None).await.expect("applied");
+        let link = host.links.link("eth0").await.expect("read");
+        assert_eq!(link.map(|l| l.mtu_bytes), Some(want));
+    }
+}
