@@ -12,6 +12,8 @@ const ERRORS_MAX: usize = 50;
 /// Fields whose values never appear in messages.
 pub(crate) const SECRET_FIELDS: [&str; 5] =
     ["token", "masterToken", "workerToken", "key", "password"];
+/// The field with the content of a file. It may hold a secret, so its value never appears in messages either.
+pub(crate) const FILE_CONTENT: &str = "content";
 /// The path of the node's taints, whose field `key` is no secret.
 pub(crate) const TAINTS: &str = "node.taints";
 
@@ -213,7 +215,8 @@ fn explain(message: &str, last: Option<&PathSegment>, value: Option<&Value>) -> 
             None => format!("unknown field; known fields are {}", known.join(", ")),
         };
     }
-    if matches!(last, Some(PathSegment::Field(name)) if SECRET_FIELDS.contains(&name.as_str())) {
+    if matches!(last, Some(PathSegment::Field(name)) if name == FILE_CONTENT || SECRET_FIELDS.contains(&name.as_str()))
+    {
         return "not a string; write it in quotes".to_owned();
     }
     let is_number = value.is_some_and(Value::is_number);

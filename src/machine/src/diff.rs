@@ -7,7 +7,7 @@ use kontiki_base::DualStack;
 use serde_json::Value;
 
 use crate::config::MachineConfig;
-use crate::decode::{SECRET_FIELDS, TAINTS};
+use crate::decode::{FILE_CONTENT, SECRET_FIELDS, TAINTS};
 use crate::field_error::field;
 
 /// Longer values are truncated.
@@ -187,7 +187,9 @@ fn required_action(path: &str) -> RequiredAction {
 fn redacted(path: &str, value: &Value) -> String {
     let text = value.to_string();
     let is_secret = |name: &str| path.ends_with(name) || text.contains(&format!("\"{name}\":"));
-    if !path.starts_with(TAINTS) && SECRET_FIELDS.iter().any(|s| is_secret(s)) {
+    let has_file_content = path.starts_with("files") && is_secret(FILE_CONTENT);
+    if has_file_content || (!path.starts_with(TAINTS) && SECRET_FIELDS.iter().any(|s| is_secret(s)))
+    {
         "a secret".to_owned()
     } else if text.chars().count() > SHOWN_CHARS_MAX {
         let start: String = text.chars().take(SHOWN_CHARS_MAX).collect();

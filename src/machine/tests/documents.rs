@@ -267,6 +267,23 @@ fn a_change_names_its_required_action_and_hides_secrets() {
 }
 
 #[test]
+fn messages_hide_the_content_of_files() {
+    let with_file = |content: &str| {
+        parse(&worker(&format!(
+            "files: [{{path: /var/a, content: {content}}}]\n"
+        )))
+    };
+    let new = with_file("hunter2").expect("valid");
+    for old in [parse(&worker("")), with_file("hunter1")] {
+        let all = changes(&old.expect("valid"), &new);
+        assert_eq!(all.len(), 1);
+        assert!(!all[0].to_string().contains("hunter"), "{}", all[0]);
+    }
+    let errors = with_file("[hunter2]").expect_err("a list is no string");
+    assert!(!errors.to_string().contains("hunter"), "{errors}");
+}
+
+#[test]
 fn the_required_action_is_the_same_for_adding_changing_and_removing_a_field() {
     let read = |more: &str| parse(&worker(more)).expect("valid");
     let required = |old: &str, new: &str| {
