@@ -132,6 +132,11 @@ impl FakeApi {
         self.revision.send_replace(s.revision);
     }
 
+    /// Serves all resources again after [`FakeApi::stop_serving`].
+    pub fn resume_serving(&self) {
+        self.state.lock().unserved.clear();
+    }
+
     /// Stores an object, with a uid, a creation time and a generation if it has none, and returns it. An existing
     /// object is replaced with its status.
     pub fn put(&self, resource: &'static Resource, mut object: Value) -> Value {

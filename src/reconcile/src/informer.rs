@@ -30,7 +30,8 @@ pub struct Selection {
     pub label_selector: String,
     /// Field selector in text form; empty for all.
     pub field_selector: String,
-    /// Treats a resource that the server does not serve as empty.
+    /// Treats a resource that the server does not serve as empty. Objects that were listed before stay in the cache, because they may
+    /// still exist in another version.
     pub optional: bool,
 }
 

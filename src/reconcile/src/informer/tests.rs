@@ -181,3 +181,34 @@ async fn an_object_that_cannot_be_decoded_does_not_affect_others() {
     assert!(metrics.encode().contains(counted), "{}", metrics.encode());
     tasks.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn revisions_are_awaited_again_when_an_optional_resource_returns() {
+    let (fake, tasks) = (crate::fake::FakeApi::default(), Tasks::default());
+    let r = kontiki_api::catalogue::known::configmaps();
+    fake.put(r, json!({"metadata": {"namespace": "a", "name": "x"}}));
+    let optional = Selection {
+        optional: true,
+        ..Selection::default()
+    };
+    let informer = Informer::<Thing>::start(&tasks, &fake.api(), r, optional);
+    informer.wait_for_sync().await;
+    let is_delivered = async |revision: u64| {
+        let waiting = informer.wait_for_revision(revision);
+        let result = tokio::time::timeout(Duration::from_secs(600), waiting).await;
+        result.is_ok()
+    };
+    fake.stop_serving(r);
+    assert!(is_delivered(1000).await, "the resource has no changes");
+    fake.resume_serving();
+    fake.put(r, json!({"metadata": {"namespace": "a", "name": "y"}}));
+    let caught_up = async {
+        while informer.len() < 2 {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    let in_time = tokio::time::timeout(Duration::from_secs(600), caught_up).await;
+    assert!(in_time.is_ok(), "the cache catches up");
+    assert!(!is_delivered(1000).await, "the revision is in the future");
+    tasks.stop().await;
+}
