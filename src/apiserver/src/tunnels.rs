@@ -119,7 +119,7 @@ impl Tunnels {
                     Ok(io) => {
                         tunnels
                             .run(&node, TokioIo::new(io), expiry, &task_group)
-                            .await
+                            .await;
                     }
                     Err(e) => {
                         tracing::debug!(node, error = chain(&e), "a tunnel could not be opened");

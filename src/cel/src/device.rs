@@ -36,17 +36,17 @@ static DEVICE: LazyLock<Arc<Declaration>> = LazyLock::new(|| {
             ..bounded(kind, ENTRIES_MAX, decoding)
         }
     };
-    let domains = |value| map(map(value, Decoding::Plain), Decoding::EmptyByDefault);
+    let domains = |value| map(map(value, Decoding::ByType), Decoding::EmptyByDefault);
     let attribute = bounded(Type::Dyn, ATTRIBUTE_BYTES_MAX, Decoding::Attribute);
     let quantity = bounded(Type::Opaque("kubernetes.Quantity"), 1, Decoding::Quantity);
     let fields = [
         (
             "driver",
-            bounded(Type::String, DRIVER_BYTES_MAX, Decoding::Plain),
+            bounded(Type::String, DRIVER_BYTES_MAX, Decoding::ByType),
         ),
         (
             "allowMultipleAllocations",
-            bounded(Type::Bool, 1, Decoding::Plain),
+            bounded(Type::Bool, 1, Decoding::ByType),
         ),
         ("attributes", domains(attribute)),
         ("capacity", domains(quantity)),

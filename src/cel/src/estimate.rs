@@ -102,7 +102,8 @@ impl<'a> Estimate<'a> {
             (Origin::Declared(_), Part::Indices) => None,
             (Origin::Declared(parent), Part::Field(name)) => match &parent.kind {
                 Type::Object(object) => object.field(name).map(|field| &field.declaration),
-                _ => parent.element().filter(|e| e.decoding != Decoding::Plain),
+                // `map.key` has the bounds of the map's values only in the maps of a device (DRA), which are not decoded by their type.
+                _ => parent.element().filter(|e| e.decoding != Decoding::ByType),
             },
         };
         known.map_or(Origin::Unknown, Origin::Declared)

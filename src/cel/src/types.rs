@@ -193,7 +193,7 @@ pub(crate) enum ListKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decoding {
     /// According to the declared type.
-    Plain,
+    ByType,
     /// As a map of maps that returns an empty map for a missing key.
     EmptyByDefault,
     /// As a device attribute.
@@ -227,7 +227,7 @@ impl Declaration {
             bytes_min,
             element: None,
             list_kind: ListKind::Atomic,
-            decoding: Decoding::Plain,
+            decoding: Decoding::ByType,
         }
     }
 

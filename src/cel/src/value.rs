@@ -194,7 +194,7 @@ impl<'a> Value<'a> {
         match declaration.decoding {
             Decoding::Attribute => return device_attribute(json),
             Decoding::Quantity => return device_capacity(json),
-            Decoding::Plain | Decoding::EmptyByDefault => {}
+            Decoding::ByType | Decoding::EmptyByDefault => {}
         }
         let value = match json {
             Json::Null => return Ok(Value::Null),

@@ -254,7 +254,7 @@ impl SnapshotController {
         match snapshot::plan(&input) {
             None => {}
             Some(SnapshotStep::Wait(reason, text)) => {
-                self.recorder.normal(object_ref(), reason, text)
+                self.recorder.normal(object_ref(), reason, text);
             }
             Some(SnapshotStep::Patch(patch)) => {
                 patch_if_unchanged(client, &caches.snapshots, snapshots, snapshot, "", patch)

@@ -167,7 +167,7 @@ impl SchedulingLoop {
                         Ok(node) => this.bind(&pod, &node, started).await,
                         Err(failure) => {
                             this.handle_scheduling_failure(&pod, &failure, started)
-                                .await
+                                .await;
                         }
                     }
                 };

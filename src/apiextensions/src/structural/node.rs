@@ -134,7 +134,7 @@ impl StructuralNode {
                     node.additional = AdditionalProperties::Schema(Box::new(subschema(v)));
                 }
                 "additionalProperties" if is_true() => {
-                    node.additional = AdditionalProperties::Allowed
+                    node.additional = AdditionalProperties::Allowed;
                 }
                 "items" if v.is_object() => node.items = Some(Box::new(subschema(v))),
                 "default" if !v.is_null() => {

@@ -25,7 +25,7 @@ impl Indexes {
         for (first, last) in intervals {
             match merged.last_mut() {
                 Some(previous) if first <= previous.1.saturating_add(1) => {
-                    previous.1 = previous.1.max(last)
+                    previous.1 = previous.1.max(last);
                 }
                 _ => merged.push((first, last)),
             }

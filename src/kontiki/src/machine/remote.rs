@@ -238,8 +238,9 @@ async fn until_ready(
 
 /// Formats the status, without empty fields.
 fn format_status(status: &StatusResponse) -> String {
-    let free =
-        |available: u64, all: u64| format!("{} of {} MiB available", available / MIB, total / MIB);
+    let free = |available: u64, total: u64| {
+        format!("{} of {} MiB available", available / MIB, total / MIB)
+    };
     let lines = [
         ("version", status.version.clone()),
         ("slot", status.slot.clone()),

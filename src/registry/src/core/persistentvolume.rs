@@ -324,7 +324,7 @@ fn validate_volume_source(errors: &mut Errors, at: &Path, spec: &Value) {
                 errors.push(Error::required(&path.child("path"), ""));
             }
             "local" => {
-                validate_path_no_backsteps(errors, &path.child("path"), text(source, &["path"]))
+                validate_path_no_backsteps(errors, &path.child("path"), text(source, &["path"]));
             }
             _ => {}
         }

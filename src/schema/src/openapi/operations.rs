@@ -32,7 +32,7 @@ pub(super) enum Response {
     /// The response of a proxied server.
     Stream,
     /// JSON without a schema, documented as a string.
-    Plain,
+    UntypedJson,
 }
 
 /// One operation.
@@ -161,13 +161,13 @@ pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
             "getServiceAccountIssuerOpenIDConfiguration",
             "WellKnown",
             "get service account issuer OpenID configuration, also known as the 'OIDC discovery doc'",
-            Response::Plain,
+            Response::UntypedJson,
         ),
         "openid/v1/jwks" => single_path(
             "getServiceAccountIssuerOpenIDKeyset",
             "openid",
             "get service account issuer OpenID JSON Web Key Set (contains public token verification keys)",
-            Response::Plain,
+            Response::UntypedJson,
         ),
         _ => match name.strip_prefix("apis/") {
             Some(group) if api.resources.iter().any(|r| r.group == group) => {

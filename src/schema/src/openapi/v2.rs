@@ -192,7 +192,7 @@ fn operation(op: &Operation) -> Value {
         }
         Response::Text => (json!({"type": "string"}), vec!["text/plain"]),
         Response::Stream => (json!({"type": "string"}), vec!["*/*"]),
-        Response::Plain => (json!({"type": "string"}), vec!["application/json"]),
+        Response::UntypedJson => (json!({"type": "string"}), vec!["application/json"]),
     };
     let mut responses: Map<String, Value> = op
         .codes

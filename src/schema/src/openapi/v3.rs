@@ -47,7 +47,7 @@ pub(super) fn roots(paths: &Paths) -> BTreeSet<String> {
     for o in paths.values().flat_map(|i| &i.operations) {
         match &o.answer {
             Response::Object(name) | Response::List(name) => names.insert(name.clone()),
-            Response::Text | Response::Stream | Response::Plain => false,
+            Response::Text | Response::Stream | Response::UntypedJson => false,
         };
         match &o.body {
             Some(Body::Required(name) | Body::Optional(name)) => names.insert(name.clone()),
@@ -97,7 +97,7 @@ fn operation(op: &Operation) -> Value {
         }
         Response::Text => content(&["text/plain"], &json!({"type": "string"})),
         Response::Stream => content(&["*/*"], &json!({"type": "string"})),
-        Response::Plain => content(&["application/json"], &json!({"type": "string"})),
+        Response::UntypedJson => content(&["application/json"], &json!({"type": "string"})),
     };
     let mut responses: Map<String, Value> = op
         .codes
