@@ -72,7 +72,9 @@ impl SchedulingLoop {
                 reserved.insert(claim.metadata.uid.clone(), name);
             } else if claim.selected_node().is_none() {
                 // A node that was selected for another pod of the claim is not replaced: its volume may exist already.
-                self.check_provisioning(&claim, node)?;
+                if self.filters_by_volumes(pod) {
+                    self.check_provisioning(&claim, node)?;
+                }
                 self.write_selected_node(&claim, node).await?;
             }
         }
@@ -121,6 +123,12 @@ impl SchedulingLoop {
         } else {
             Err(BindVolumesError::NodeRejected)
         }
+    }
+
+    /// Whether the pod's profile has the filter `VolumeBinding`. Without it, a node that is rejected here would be selected again.
+    fn filters_by_volumes(&self, pod: &Pod) -> bool {
+        self.profile(pod)
+            .is_some_and(|p| p.filters.contains(&Plugin::VolumeBinding))
     }
 
     fn is_reserved(&self, volume: &str, claim: &PersistentVolumeClaim) -> bool {
@@ -205,10 +213,7 @@ impl SchedulingLoop {
             pod.spec.pvcs.iter().map(claim).collect();
         let mut claims = claims.ok_or(BindVolumesError::Gone)?;
         let volume_of = |c: &PersistentVolumeClaim| state.cache.storage.volume(c.bound_volume()?);
-        let is_checked = self
-            .profile(pod)
-            .is_some_and(|p| p.filters.contains(&Plugin::VolumeBinding));
-        if let Some(node) = node.filter(|_| is_checked) {
+        if let Some(node) = node.filter(|_| self.filters_by_volumes(pod)) {
             let mut volumes = claims.iter().filter_map(|c| volume_of(c));
             if volumes.any(|v| !v.is_usable_on(&node.metadata)) {
                 return Err(BindVolumesError::VolumeUnreachable);
