@@ -102,7 +102,7 @@ impl<'a> Estimate<'a> {
             (Origin::Declared(_), Part::Indices) => None,
             (Origin::Declared(parent), Part::Field(name)) => match &parent.kind {
                 Type::Object(object) => object.field(name).map(|field| &field.declaration),
-                // `map.key` has the bounds of the map's values only in the maps of a device (DRA), which are not decoded by their type.
+                // `map.key` has the bounds of the map's values only if they are the attributes or quantities of a device (DRA).
                 _ => parent.element().filter(|e| e.decoding != Decoding::ByType),
             },
         };
