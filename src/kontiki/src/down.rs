@@ -38,13 +38,12 @@ pub(crate) async fn down(config: &Config, keep: Keep) -> Result<()> {
 /// Something cannot be removed; the message lists it.
 pub(crate) async fn remove(config: &Config, keep: Keep, _lock: RunDirLock) -> Result<()> {
     let mut failures = remove_from_kernel(config, keep).await;
-    for dir in [&config.data_dir, &config.run_dir] {
-        for mount in KernelMounts.mount_points_inside(dir).unwrap_or_default() {
-            if let Err(e) = KernelMounts.unmount(&mount) {
-                failures.push(kontiki_base::chain(&e));
-            }
-        }
-    }
+    failures.extend(unmount_all(
+        &KernelMounts,
+        &config.data_dir,
+        &config.run_dir,
+        keep,
+    ));
     let mut dirs = Vec::new();
     if keep == Keep::Nothing {
         dirs.extend([&config.data_dir, &config.config_dir, &config.pod_logs_dir]);
@@ -60,6 +59,29 @@ pub(crate) async fn remove(config: &Config, keep: Keep, _lock: RunDirLock) -> Re
         bail!("something is left: {}", failures.join("; "));
     }
     Ok(())
+}
+
+/// Unmounts the volumes of pods and everything in the run directory. Other mounts in the data directory are disks of the administrator: they
+/// stay if the state does, or the next start would find an empty directory. Returns the failures.
+fn unmount_all(mounts: &dyn Mounts, data_dir: &Path, run_dir: &Path, keep: Keep) -> Vec<String> {
+    let kubelet = worker::kubelet_dir(data_dir);
+    let mut dirs = vec![
+        kubelet.join("pods"),
+        kubelet.join("plugins"),
+        run_dir.to_owned(),
+    ];
+    if keep == Keep::Nothing {
+        dirs.push(data_dir.to_owned());
+    }
+    let mut failures = Vec::new();
+    for dir in dirs {
+        for mount in mounts.mount_points_inside(&dir).unwrap_or_default() {
+            if let Err(e) = mounts.unmount(&mount) {
+                failures.push(kontiki_base::chain(&e));
+            }
+        }
+    }
+    failures
 }
 
 /// Removes the gateway's process, pods, containerd, cgroups, rules and links. Returns the failures.
@@ -127,7 +149,33 @@ fn remove_dir(dir: &Path) -> std::io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_host::mounts::FakeMounts;
+
     use super::*;
+
+    #[test]
+    fn disks_in_the_data_directory_stay_mounted_with_the_state() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let root = dir.path().canonicalize().expect("there");
+        let (data_dir, run_dir) = (root.join("data"), root.join("run"));
+        let mounts = FakeMounts::default();
+        for target in [
+            "data/store",
+            "data/kubelet/pods/a",
+            "data/kubelet/plugins/b",
+            "run/c",
+        ] {
+            mounts
+                .tmpfs(&root.join(target), None, None)
+                .expect("mounted");
+        }
+        let left_by = |keep| {
+            assert!(unmount_all(&mounts, &data_dir, &run_dir, keep).is_empty());
+            mounts.mount_points_under(&root).expect("listed")
+        };
+        assert_eq!(left_by(Keep::State), [data_dir.join("store")]);
+        assert!(left_by(Keep::Nothing).is_empty());
+    }
 
     #[test]
     fn a_symlinked_directory_is_emptied() {

@@ -1,6 +1,7 @@
 //! Starts the components of a worker: containerd, pod network, service proxy, cluster DNS and kubelet.
 
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -45,6 +46,11 @@ impl KubeletTls {
             client_ca_pem: certificates.pki.ca().cert_pem().to_owned(),
         }
     }
+}
+
+/// The root directory of the kubelet.
+pub(crate) fn kubelet_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join("kubelet")
 }
 
 /// The configuration of containerd.
@@ -201,7 +207,7 @@ pub(crate) async fn start(
     )?;
     let ids_per_pod = config.resources.ids_per_pod;
     let kubelet = kontiki_kubelet::Config {
-        root_dir: config.data_dir.join("kubelet"),
+        root_dir: kubelet_dir(&config.data_dir),
         pod_logs_dir: config.pod_logs_dir.clone(),
         static_pods_path: Some(config.pod_manifest_path.clone()),
         image_pulls_max: config.resources.image_pulls_max,
