@@ -152,8 +152,15 @@ fn services_survive_the_loss_of_a_master_and_a_worker() -> Result<()> {
     until(&["members"], &healthy(3))?;
 
     // The worker does not return, and a new one replaces it.
-    let delete = ["--kubeconfig", &kubeconfig, "delete", "node", "worker-2"];
-    lan.run(Path::new("kubectl"), &delete)?;
+    let delete = [
+        "--kubeconfig",
+        &kubeconfig,
+        "delete",
+        "node",
+        "worker-2",
+        "--ignore-not-found",
+    ];
+    lan.run_until(CLUSTER_TIMEOUT, Path::new("kubectl"), &delete, |_| true)?;
     let new = machine(13, WORKERS[2].name, "worker.yaml")?;
     let mut replacing = start(&new)?;
     node_vm::wait_until_ready(&mut replacing, print_line)?;

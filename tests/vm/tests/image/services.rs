@@ -39,7 +39,7 @@ impl<'a> Services<'a> {
             lan,
             kubeconfig: kubeconfig.to_owned(),
         };
-        services.kubectl(&["apply", "-f", SERVICES])?;
+        services.apply(SERVICES)?;
         Ok(services)
     }
 
@@ -51,9 +51,12 @@ impl<'a> Services<'a> {
         }
     }
 
-    fn kubectl(&self, arguments: &[&str]) -> Result<String> {
-        let arguments = [&["--kubeconfig", &self.kubeconfig], arguments].concat();
-        self.lan.run(Path::new("kubectl"), &arguments)
+    /// Applies a manifest, with retries: emulated masters that share few cores miss heartbeats, and then hold an election.
+    fn apply(&self, file: &str) -> Result<()> {
+        let arguments = ["--kubeconfig", &self.kubeconfig, "apply", "-f", file];
+        self.lan
+            .run_until(CLUSTER_TIMEOUT, Path::new("kubectl"), &arguments, |_| true)
+            .map(drop)
     }
 
     /// Starts two pods on a worker: one that responds with the name of the worker, and one on the host network.
@@ -73,8 +76,7 @@ impl<'a> Services<'a> {
         ];
         let file = tempfile::NamedTempFile::new()?;
         std::fs::write(&file, pods.join("---\n"))?;
-        self.kubectl(&["apply", "-f", &file.path().to_string_lossy()])?;
-        Ok(())
+        self.apply(&file.path().to_string_lossy())
     }
 
     /// Connects to all Services from outside, from nodes and from pods until exactly these workers respond.
