@@ -400,7 +400,7 @@ impl Engine {
 }
 
 /// Runs the validation of an object. Validation that can be slow runs so that it does not block other requests.
-fn validating<T>(kind: &Kind, validate: impl FnOnce() -> T) -> T {
+fn run_validation<T>(kind: &Kind, validate: impl FnOnce() -> T) -> T {
     let has_rules = |c: &CustomResource| c.version().schema.has_rules();
     if kind.options.has_costly_validation || kind.custom().is_some_and(has_rules) {
         kontiki_base::compute(validate)

@@ -23,7 +23,7 @@ pub(crate) struct WorkloadNames {
 }
 
 /// Deployments, ReplicaSets and ReplicationControllers share their messages.
-pub(crate) const REPLICASET_NAMES: WorkloadNames = WorkloadNames {
+pub(crate) const REPLICASET_ERROR_WORDING: WorkloadNames = WorkloadNames {
     selector: "deployment",
     template: "ReplicaSet",
 };

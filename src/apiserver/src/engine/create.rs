@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::write::WriteOutcome;
 use super::{
     CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, Written,
-    metadata, validating,
+    metadata, run_validation,
 };
 use crate::admission::{AdmissionRequest, Operation};
 use crate::cache::Entry;
@@ -156,7 +156,7 @@ impl Engine {
         let mut errors = kind.strategy.begin_create(&cx, &mut new);
         if errors.is_empty() {
             errors = metadata::validate(&new, kind);
-            errors.extend(validating(kind, || kind.strategy.validate(&cx, &new)));
+            errors.extend(run_validation(kind, || kind.strategy.validate(&cx, &new)));
         }
         if !errors.is_empty() {
             let (group, kind) = (kind.storage.group, kind.resource.kind);

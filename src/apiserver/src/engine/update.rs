@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::write::ExtraTxnParts;
 use super::{
     CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, Part, RequestContext, Target, Written,
-    create, metadata, scale, stated_revision, validating,
+    create, metadata, run_validation, scale, stated_revision,
 };
 use crate::admission::{AdmissionRequest, Operation};
 use crate::managed_fields;
@@ -106,7 +106,7 @@ impl Engine {
                 UpdatePlan::Unchanged(updated) => {
                     let needs_no_write = call.options.dry_run
                         || !self
-                            .is_stored_differently(target.kind, object_key, &updated)
+                            .needs_storage_migration(target.kind, object_key, &updated)
                             .await?;
                     if needs_no_write {
                         return Ok(written(entry.bytes().clone()));
@@ -230,7 +230,7 @@ impl Engine {
             metadata::update_generation(&mut new, old, kind);
         }
         let mut errors = metadata::validate_update(&new, old, kind);
-        errors.extend(validating(kind, || match part {
+        errors.extend(run_validation(kind, || match part {
             Part::Status | Part::Approval => kind.strategy.validate_status_update(&cx, &new, old),
             Part::Finalize => kind.strategy.validate_finalize(&cx, &new),
             _ => kind.strategy.validate_update(&cx, &new, old),

@@ -140,7 +140,7 @@ impl Engine {
 
     /// Whether an unchanged object would be stored with different bytes, as after a change of the storage version. It is then written
     /// anyway, which is how objects are migrated.
-    pub(super) async fn is_stored_differently(
+    pub(super) async fn needs_storage_migration(
         &self,
         kind: &Kind,
         object_key: ObjectName<'_>,

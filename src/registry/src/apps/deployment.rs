@@ -16,7 +16,7 @@ use crate::validation::{
     validate_non_negative,
 };
 use crate::workload::{
-    REPLICASET_NAMES, unsupported_strategy, validate_selector_and_template,
+    REPLICASET_ERROR_WORDING, unsupported_strategy, validate_selector_and_template,
     validate_selector_unchanged, validate_status_counts,
 };
 
@@ -101,7 +101,7 @@ impl Strategy for Deployment {
             return errors;
         };
         validate_non_negative(&mut errors, &at, spec, "replicas");
-        validate_selector_and_template(&mut errors, &at, spec, REPLICASET_NAMES);
+        validate_selector_and_template(&mut errors, &at, spec, REPLICASET_ERROR_WORDING);
         validate_strategy(
             &mut errors,
             &at.child("strategy"),

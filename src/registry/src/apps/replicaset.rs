@@ -11,7 +11,7 @@ use crate::printers::{AGE, Column, NAME, age, containers, integer, number, selec
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_non_negative};
 use crate::workload::{
-    REPLICASET_NAMES, validate_replica_status, validate_selector_and_template,
+    REPLICASET_ERROR_WORDING, validate_replica_status, validate_selector_and_template,
     validate_selector_unchanged,
 };
 
@@ -74,7 +74,7 @@ impl Strategy for ReplicaSet {
         };
         validate_non_negative(&mut errors, &at, spec, "replicas");
         validate_non_negative(&mut errors, &at, spec, "minReadySeconds");
-        validate_selector_and_template(&mut errors, &at, spec, REPLICASET_NAMES);
+        validate_selector_and_template(&mut errors, &at, spec, REPLICASET_ERROR_WORDING);
         errors
     }
 

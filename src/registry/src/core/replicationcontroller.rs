@@ -15,7 +15,9 @@ use crate::strategy::{
     CLIENT_WRITABLE_METADATA, Context, GarbageCollectionPolicy, KindOptions, Strategy,
 };
 use crate::validation::{Errors, validate_non_negative};
-use crate::workload::{REPLICASET_NAMES, validate_replica_status, validate_workload_template};
+use crate::workload::{
+    REPLICASET_ERROR_WORDING, validate_replica_status, validate_workload_template,
+};
 
 pub(crate) struct ReplicationController;
 
@@ -97,7 +99,7 @@ impl Strategy for ReplicationController {
             &at,
             spec,
             &to_selector(selector),
-            REPLICASET_NAMES,
+            REPLICASET_ERROR_WORDING,
         );
         errors
     }
