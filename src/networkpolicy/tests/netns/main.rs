@@ -4,3 +4,4 @@ mod node;
 mod policies;
 mod restart;
 mod scale;
+mod sctp;
