@@ -5,7 +5,7 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
@@ -19,7 +19,6 @@ use kontiki_base::Tasks;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::task::coop::unconstrained;
-use tokio::time::Sleep;
 
 use super::body::RequestBody;
 use super::client_tls::ClientTls;
@@ -118,9 +117,6 @@ pub(crate) struct Http1Connection {
     connection: Option<http1::Connection<TokioIo<Transport>, RequestBody>>,
     has_ended: bool,
     idle_since: Instant,
-    /// The timer for response headers, which the requests on this connection reuse: postponing a timer takes no lock, unlike starting
-    /// and cancelling one.
-    pub(crate) response_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl std::fmt::Debug for Http1Connection {
@@ -149,7 +145,6 @@ impl Http1Connection {
             connection: Some(connection),
             has_ended: false,
             idle_since: Instant::now(),
-            response_timer: None,
         }))
     }
 
@@ -182,7 +177,6 @@ impl Http1Connection {
         &mut self,
         request: Request<RequestBody>,
     ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
-        let is_buffered = matches!(request.body(), RequestBody::Buffered(_));
         let mut response = pin!(unconstrained(self.sender.try_send_request(request)));
         // Only `drive` completes the response, so the response needs no waker, which would cause a second poll of the task. Without
         // a waker it must be exempt from tokio's budget.
@@ -191,18 +185,7 @@ impl Http1Connection {
                 .as_mut()
                 .poll(&mut Context::from_waker(Waker::noop()))
         };
-        let mut expects_response = false;
         poll_fn(|cx| {
-            if expects_response {
-                // The body of a response keeps the waker that it was received with, and wakes it when a chunk is taken. With the task's
-                // waker every response would cause one more poll of the task.
-                self.drive(&mut Context::from_waker(Waker::noop()));
-                if let Poll::Ready(result) = poll_response() {
-                    return Poll::Ready(result);
-                }
-            }
-            // Without a body to stream, the next wake-up almost always comes from the response.
-            expects_response = is_buffered;
             self.drive(cx);
             let result = poll_response();
             if result.is_ready() || !self.has_ended {

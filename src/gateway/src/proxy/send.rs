@@ -1,21 +1,18 @@
 //! Sends a request to an endpoint of a backend, and retries on another endpoint when that is safe.
 
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
 use http::header::{CONTENT_TYPE, HOST, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use hyper::body::{Body, Incoming};
 use kontiki_base::Tasks;
-use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::backends::{EndpointSet, InFlightGuard};
 use super::body::{BodyError, RequestBody};
@@ -280,7 +277,6 @@ async fn send_once(
         let sent = within(
             timeout,
             last_chunk_ms,
-            &mut None,
             stream.sender.try_send_request(request),
         )
         .await?;
@@ -303,9 +299,7 @@ async fn send_once(
     endpoint.observe(opened.is_ok());
     let (mut connection, was_used_before) = opened.map_err(Failure::Connect)?;
     let request = outgoing.request.take().expect("it was restored");
-    let mut timer = connection.response_timer.take();
-    let sent = within(timeout, last_chunk_ms, &mut timer, connection.send(request)).await?;
-    connection.response_timer = timer;
+    let sent = within(timeout, last_chunk_ms, connection.send(request)).await?;
     let response = sent.map_err(|mut e| {
         outgoing.request = e.take_message();
         endpoint.pool.close_idle_http1();
@@ -323,11 +317,10 @@ async fn send_once(
     })
 }
 
-/// Waits for a response. The timeout starts when the client has finished sending its body. `timer` is reused, or created if it is `None`.
+/// Waits for a response. The timeout starts when the client has finished sending its body.
 async fn within<T>(
     timeout: Option<Duration>,
     last_chunk_ms: Option<&AtomicU64>,
-    timer: &mut Option<Pin<Box<Sleep>>>,
     response: impl Future<Output = T>,
 ) -> Result<T, Failure> {
     let Some(timeout) = timeout else {
@@ -335,14 +328,7 @@ async fn within<T>(
     };
     let (mut response, mut remaining) = (pin!(response), timeout);
     loop {
-        let Some(deadline) = Instant::now().checked_add(remaining) else {
-            return Ok(response.await);
-        };
-        let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
-        timer.as_mut().reset(deadline);
-        // The timer must expire even if the connection uses up tokio's budget in every poll.
-        let expired = unconstrained(timer.as_mut());
-        if let Either::Left((received, _)) = select(response.as_mut(), expired).await {
+        if let Ok(received) = tokio::time::timeout(remaining, response.as_mut()).await {
             return Ok(received);
         }
         let last_chunk_ms = last_chunk_ms
