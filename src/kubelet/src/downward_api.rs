@@ -75,11 +75,13 @@ fn listing(map: &std::collections::BTreeMap<String, String>) -> String {
     out
 }
 
-/// Returns a container's request or limit in units of the divisor, rounded up. A missing limit defaults to the node's allocatable amount.
+/// Returns a container's request or limit in units of the divisor, rounded up. A missing limit defaults to the pod-level limit, or else to the
+/// node's allocatable amount.
 ///
 /// # Errors
 /// The downward API does not support the resource.
 pub fn resource_value(
+    pod: &Pod,
     container: &Container,
     resource: &str,
     divisor: Quantity,
@@ -95,7 +97,11 @@ pub fn resource_value(
         _ => Quantity::ZERO,
     };
     let value = match kind {
-        "limits" => container.resources.limit(name).unwrap_or(node_allocatable),
+        "limits" => {
+            let pod_limit = || pod.spec.resources.as_ref()?.limit(name);
+            let limit = container.resources.limit(name).or_else(pod_limit);
+            limit.unwrap_or(node_allocatable)
+        }
         "requests" => container.resources.request(name).unwrap_or(Quantity::ZERO),
         _ => return Err(format!("unsupported container resource: {resource}")),
     };
@@ -148,31 +154,59 @@ mod tests {
             node_storage_bytes: 8 << 30,
             ..DownwardContext::default()
         };
+        let pod = Pod::default();
         let q = |s: &str| s.parse::<Quantity>().expect("a quantity");
         assert_eq!(
-            resource_value(&c, "limits.cpu", Quantity::ZERO, &context),
+            resource_value(&pod, &c, "limits.cpu", Quantity::ZERO, &context),
             Ok("2".into())
         );
         assert_eq!(
-            resource_value(&c, "limits.cpu", q("1m"), &context),
+            resource_value(&pod, &c, "limits.cpu", q("1m"), &context),
             Ok("1500".into())
         );
         assert_eq!(
-            resource_value(&c, "limits.memory", q("1Mi"), &context),
+            resource_value(&pod, &c, "limits.memory", q("1Mi"), &context),
             Ok("64".into())
         );
         let bare = Container::default();
         assert_eq!(
-            resource_value(&bare, "limits.ephemeral-storage", q("1Gi"), &context),
+            resource_value(&pod, &bare, "limits.ephemeral-storage", q("1Gi"), &context),
             Ok("8".into())
         );
         assert_eq!(
-            resource_value(&bare, "limits.memory", q("1Mi"), &context),
+            resource_value(&pod, &bare, "limits.memory", q("1Mi"), &context),
             Ok("1024".into())
         );
         assert_eq!(
-            resource_value(&bare, "requests.cpu", Quantity::ZERO, &context),
+            resource_value(&pod, &bare, "requests.cpu", Quantity::ZERO, &context),
             Ok("0".into())
         );
+    }
+
+    #[test]
+    fn a_missing_limit_defaults_to_the_pod_level_limit() {
+        let pod: Pod = serde_json::from_value(json!({"spec": {
+            "resources": {"limits": {"memory": "300"}},
+            "containers": [{"name": "unlimited"}, {"name": "limited", "resources": {"limits": {"memory": "100"}}}],
+        }})).expect("a pod");
+        let context = DownwardContext {
+            node_cpu_millis: 4000,
+            node_memory_bytes: 900,
+            ..DownwardContext::default()
+        };
+        for (container, resource, expected) in [
+            ("unlimited", "limits.memory", "300"),
+            ("limited", "limits.memory", "100"),
+            ("unlimited", "limits.cpu", "4"),
+        ] {
+            let container = pod.container(container).expect("a container");
+            let value = resource_value(&pod, container, resource, Quantity::ZERO, &context);
+            assert_eq!(
+                value.as_deref(),
+                Ok(expected),
+                "{resource} of {}",
+                container.name
+            );
+        }
     }
 }

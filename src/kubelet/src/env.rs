@@ -285,7 +285,7 @@ fn referenced_value(
             .divisor
             .as_ref()
             .map_or(Quantity::ZERO, crate::pod::JsonQuantity::quantity);
-        return resource_value(target, &r.resource, divisor, context)
+        return resource_value(pod, target, &r.resource, divisor, context)
             .map(Some)
             .map_err(EnvError::Field);
     }

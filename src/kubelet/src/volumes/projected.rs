@@ -260,9 +260,13 @@ fn downward_api_files(
                 .as_ref()
                 .map_or(Quantity::ZERO, JsonQuantity::quantity);
             match context.pod.container(name) {
-                Some(container) => {
-                    resource_value(container, &r.resource, divisor, context.downward)
-                }
+                Some(container) => resource_value(
+                    context.pod,
+                    container,
+                    &r.resource,
+                    divisor,
+                    context.downward,
+                ),
                 None => Err(format!("container {name:?} not found")),
             }
         } else {
