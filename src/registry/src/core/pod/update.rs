@@ -300,18 +300,17 @@ fn validate_ips(errors: &mut Errors, at: &Path, ips: &[Value], old_ips: &[Value]
     }
 }
 
-/// Containers that have terminated and are not restarted stay terminated.
+/// Containers that have terminated and are not restarted stay terminated. Ephemeral containers are never restarted.
 fn validate_container_transitions(errors: &mut Errors, at: &Path, new: &Value, old: &Value) {
     let policy = text(old, &["spec", "restartPolicy"]);
     let containers = ["containers", "initContainers"].into_iter();
     let containers = containers.flat_map(|key| list(old, &["spec", key]));
     let mut rules = containers.flat_map(|c| list(c, &["restartPolicyRules"]));
-    if rules.any(|r| r["action"] == "RestartAllContainers") {
-        return;
-    }
+    let may_restart_all = rules.any(|r| r["action"] == "RestartAllContainers");
     for (list_name, specs) in [
         ("containerStatuses", "containers"),
         ("initContainerStatuses", "initContainers"),
+        ("ephemeralContainerStatuses", "ephemeralContainers"),
     ] {
         for old_status in list(old, &["status", list_name]) {
             let Some(ended) = get(old_status, &["state", "terminated"]) else {
@@ -322,7 +321,10 @@ fn validate_container_transitions(errors: &mut Errors, at: &Path, new: &Value, o
                 .iter()
                 .find(|c| text(c, &["name"]) == container);
             let exit_code = int(ended, &["exitCode"]).unwrap_or_default();
-            if should_restart(container_spec.unwrap_or(&Value::Null), policy, exit_code) {
+            let container_spec = container_spec.unwrap_or(&Value::Null);
+            if specs != "ephemeralContainers"
+                && (may_restart_all || should_restart(container_spec, policy, exit_code))
+            {
                 continue;
             }
             let new_status = list(new, &["status", list_name])
@@ -516,6 +518,21 @@ mod tests {
             let new = in_state(json!({"running": {}}));
             let found = validate_status(&new, &old).len();
             assert_eq!(found, errors, "{pod_policy} {own_policy} {code}");
+        }
+    }
+
+    #[test]
+    fn ephemeral_containers_stay_terminated_under_every_policy() {
+        let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [1]}});
+        for rules in [json!([]), json!([rule])] {
+            let in_state = |state: Value| {
+                json!({"spec": {"restartPolicy": "Always", "containers": [{"name": "c", "restartPolicyRules": rules}]},
+                    "status": {"ephemeralContainerStatuses": [{"name": "debug", "state": state}]}})
+            };
+            let terminated = in_state(json!({"terminated": {"exitCode": 1}}));
+            let running = in_state(json!({"running": {}}));
+            assert_eq!(validate_status(&running, &terminated).len(), 1, "{rules}");
+            assert_eq!(validate_status(&terminated, &running).len(), 0, "{rules}");
         }
     }
 }
