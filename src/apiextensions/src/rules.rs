@@ -61,6 +61,14 @@ impl Rules {
         (Rules { root }, errors)
     }
 
+    /// Validates the `default` values of the schema that the rules were compiled from, whose path is `at`.
+    pub(crate) fn validate_defaults(&self, schema: &Value, at: &Path) -> Vec<Error> {
+        match &self.root {
+            Some(root) => evaluate::evaluate_defaults(root, schema, at),
+            None => Vec::new(),
+        }
+    }
+
     /// Validates a new object or, with `old`, an update. Unchanged invalid values are tolerated
     /// (ratcheting). The object must already have the types of the schema.
     pub fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<Error> {

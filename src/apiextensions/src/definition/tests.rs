@@ -122,6 +122,28 @@ fn schemas_are_structural() {
 }
 
 #[test]
+fn defaults_must_pass_the_cel_rules() {
+    let number = |default: i64, rule: &str| json!({"type": "integer", "default": default, "x-kubernetes-validations": [{"rule": rule}]});
+    for rule in ["self > 0", "self >= oldSelf"] {
+        let valid = definition(&[with_field(number(1, rule))]);
+        assert_eq!(errors(&valid), Vec::<String>::new());
+    }
+    let list = json!({"type": "array", "items": {"type": "object", "properties": {"n": number(0, "self > 0")}}});
+    let object =
+        json!({"type": "object", "default": {"n": 0}, "properties": {"n": number(1, "self > 0")}});
+    for (schema, path, rule) in [
+        (number(0, "self > 0"), ".default:", "self > 0"),
+        (number(1, "self > oldSelf"), ".default:", "self > oldSelf"),
+        (list, ".items.properties[n].default:", "self > 0"),
+        (object, ".default.n:", "self > 0"),
+    ] {
+        let error = field_error(schema);
+        assert!(error.starts_with(path), "{error}");
+        assert!(error.ends_with(&format!("failed rule: {rule}")), "{error}");
+    }
+}
+
+#[test]
 fn unsupported_fields_are_refused() {
     let text = json!({"type": "string"});
     let list = |more: Value| {

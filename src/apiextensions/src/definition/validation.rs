@@ -293,7 +293,11 @@ pub(super) fn validate_schema(errors: &mut Errors, at: &FieldPath<'_>, schema: S
     match unsupported {
         Some(why) => errors.invalid(at, "", why),
         // CEL rules get their types from the schema, so they are compiled only if it is valid.
-        None => errors.extend(Rules::compile(schema.0, &at.path()).1),
+        None => {
+            let (rules, compile_errors) = Rules::compile(schema.0, &at.path());
+            errors.extend(compile_errors);
+            errors.extend(rules.validate_defaults(schema.0, &at.path()));
+        }
     }
 }
 

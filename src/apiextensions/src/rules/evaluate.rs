@@ -28,18 +28,17 @@ const OUT_OF_BUDGET: &str =
 struct Stopped;
 
 pub(super) fn evaluate(root: &SchemaRules, new: &Value, old: Option<&Value>) -> Vec<Error> {
-    let mut evaluation = Evaluation {
-        errors: Vec::new(),
-        bytes: 0,
-        budget: OBJECT_COST_MAX,
-    };
-    let pair = old.map(|old| NewAndOldValue::new(new, old));
-    let correlation = Correlation {
-        own: pair.as_ref(),
-        ancestor: None,
-    };
+    let mut evaluation = Evaluation::new();
     // The reason for stopping is already among the errors.
-    let _ = evaluation.visit(root, new, correlation, &ValuePath::start(&Path::root()));
+    let _ = evaluation.evaluate(root, new, old, &ValuePath::start(&Path::root()));
+    evaluation.errors
+}
+
+/// Evaluates the rules against the `default` values of `schema`, whose path is `at`. All defaults share one cost budget.
+pub(super) fn evaluate_defaults(root: &SchemaRules, schema: &Value, at: &Path) -> Vec<Error> {
+    let mut evaluation = Evaluation::new();
+    // The reason for stopping is already among the errors.
+    let _ = evaluation.visit_defaults(root, schema, &ValuePath::start(at));
     evaluation.errors
 }
 
@@ -50,6 +49,53 @@ struct Evaluation {
 }
 
 impl Evaluation {
+    fn new() -> Evaluation {
+        Evaluation {
+            errors: Vec::new(),
+            bytes: 0,
+            budget: OBJECT_COST_MAX,
+        }
+    }
+
+    fn evaluate(
+        &mut self,
+        node: &SchemaRules,
+        new: &Value,
+        old: Option<&Value>,
+        value_path: &ValuePath<'_>,
+    ) -> Result<(), Stopped> {
+        let pair = old.map(|old| NewAndOldValue::new(new, old));
+        let correlation = Correlation {
+            own: pair.as_ref(),
+            ancestor: None,
+        };
+        self.visit(node, new, correlation, value_path)
+    }
+
+    fn visit_defaults(
+        &mut self,
+        node: &SchemaRules,
+        schema: &Value,
+        at: &ValuePath<'_>,
+    ) -> Result<(), Stopped> {
+        if let Some(default) = schema.get("default") {
+            // A default must be valid in a new object, and in an update that keeps it.
+            let error_count = self.errors.len();
+            self.evaluate(node, default, None, &at.child("default"))?;
+            if self.errors.len() == error_count {
+                self.evaluate(node, default, Some(default), &at.child("default"))?;
+            }
+        }
+        if let Some(items) = &node.items {
+            self.visit_defaults(items, &schema["items"], &at.child("items"))?;
+        }
+        let at = at.child("properties");
+        for (name, property) in &node.properties {
+            self.visit_defaults(property, &schema["properties"][name], &at.key(name))?;
+        }
+        Ok(())
+    }
+
     fn report(&mut self, error: Error) {
         if self.bytes < ERROR_BYTES_MAX {
             self.bytes += error.field.len() + error.detail.len();
