@@ -24,8 +24,6 @@ const SIGNATURE_TIME_MAX: Duration = Duration::from_secs(10);
 const SIGNATURE_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The largest accepted difference between the clocks. Certificates are backdated by the same time.
 const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
-/// The length of a line of base64 in PEM (RFC 7468).
-const PEM_LINE_CHARS: usize = 64;
 
 /// How the cluster is verified.
 #[derive(Clone, Debug)]
@@ -190,7 +188,7 @@ fn verify_cluster_info(body: &[u8], trust: &Trust) -> Result<String, VerifyError
         .ok_or_else(|| malformed(&"its kubeconfig names no cluster"))?;
     let ca = STANDARD.decode(encoded.trim()).map_err(|e| malformed(&e))?;
     let ca = String::from_utf8(ca).map_err(|e| malformed(&e))?;
-    let first = first_certificate(&ca).map_err(|e| malformed(&e))?;
+    let first = kontiki_pki::ca::first_certificate(&ca).map_err(|e| malformed(&e))?;
     let pin = kontiki_pki::ca::pin(&first).map_err(|e| malformed(&e))?;
     match trust {
         // A pin covers one certificate. A man in the middle could have added the rest of the text.
@@ -213,18 +211,6 @@ fn verify_cluster_info(body: &[u8], trust: &Trust) -> Result<String, VerifyError
             }
         }
     }
-}
-
-/// The first certificate that TLS reads from a PEM text. It is encoded again, because PEM parsers differ in the blocks that they skip.
-fn first_certificate(pem: &str) -> Result<String, kontiki_pki::Error> {
-    let certificates = kontiki_pki::tls::certificates(pem)?;
-    let mut text = String::from("-----BEGIN CERTIFICATE-----\n");
-    for line in certificates[0].chunks(PEM_LINE_CHARS / 4 * 3) {
-        STANDARD.encode_string(line, &mut text);
-        text.push('\n');
-    }
-    text.push_str("-----END CERTIFICATE-----\n");
-    Ok(text)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use tokio::process::Command;
 /// call of nft also waits until the kernel has loaded its modules: an overloaded or emulated machine needs more than half a minute for that.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Longer error output is truncated.
-const ERROR_TEXT_BYTES_MAX: usize = 2000;
+const ERROR_TEXT_CHARS_MAX: usize = 2000;
 
 /// A program could not be run, or failed.
 #[derive(Debug, thiserror::Error)]
@@ -93,7 +93,7 @@ impl Program {
             return Ok(output.stdout);
         }
         let text = String::from_utf8_lossy(&output.stderr);
-        let stderr = text.trim().chars().take(ERROR_TEXT_BYTES_MAX).collect();
+        let stderr = text.trim().chars().take(ERROR_TEXT_CHARS_MAX).collect();
         Err(CommandError::Failed { program, stderr })
     }
 

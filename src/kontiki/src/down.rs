@@ -64,12 +64,8 @@ pub(crate) async fn remove(config: &Config, keep: Keep, _lock: RunDirLock) -> Re
 /// Unmounts the volumes of pods and everything in the run directory. Other mounts in the data directory are disks of the administrator: they
 /// stay if the state does, or the next start would find an empty directory. Returns the failures.
 fn unmount_all(mounts: &dyn Mounts, data_dir: &Path, run_dir: &Path, keep: Keep) -> Vec<String> {
-    let kubelet = worker::kubelet_dir(data_dir);
-    let mut dirs = vec![
-        kubelet.join("pods"),
-        kubelet.join("plugins"),
-        run_dir.to_owned(),
-    ];
+    let mut dirs = kontiki_kubelet::teardown::volume_mount_dirs(&worker::kubelet_dir(data_dir));
+    dirs.push(run_dir.to_owned());
     if keep == Keep::Nothing {
         dirs.push(data_dir.to_owned());
     }

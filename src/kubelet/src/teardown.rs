@@ -1,6 +1,6 @@
 //! Removes all pods and their cgroups when the node leaves the cluster. A normal stop of the kubelet keeps them.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -39,6 +39,12 @@ async fn remove(runtime: &Runtime, id: String) -> Result<(), RuntimeError> {
     runtime.stop_pod_sandbox(stop).await?;
     let remove = cri::RemovePodSandboxRequest { pod_sandbox_id: id };
     runtime.remove_pod_sandbox(remove).await.map(drop)
+}
+
+/// The directories below the kubelet's root directory in which volumes are mounted, in the order for unmounting: the volumes of pods, then the
+/// staged volumes of plugins.
+pub fn volume_mount_dirs(root_dir: &Path) -> Vec<PathBuf> {
+    vec![root_dir.join("pods"), root_dir.join("plugins")]
 }
 
 /// Kills all processes of pods and removes the pods' control groups, and `cgroup_root` if it is empty then.

@@ -9,7 +9,7 @@ use rcgen::{
 use sha2::{Digest, Sha256};
 use x509_parser::certificate::X509Certificate;
 
-use crate::{Error, csr};
+use crate::{Error, csr, sign, tls};
 
 /// kubeadm's default.
 const CA_DAYS: i64 = 3650;
@@ -305,6 +305,15 @@ pub fn pin(cert_pem: &str) -> Result<String, Error> {
         let hex: String = hash.iter().map(|b| format!("{b:02x}")).collect();
         format!("sha256:{hex}")
     })
+}
+
+/// The first certificate that TLS reads from a PEM text, as PEM. It is encoded again, because PEM parsers differ in the blocks that they skip.
+///
+/// # Errors
+/// The text has no certificate, or a malformed block.
+pub fn first_certificate(pem: &str) -> Result<String, Error> {
+    let certificates = tls::certificates(pem)?;
+    Ok(sign::pem("CERTIFICATE", &certificates[0]))
 }
 
 /// The names and addresses of a server certificate.

@@ -205,7 +205,8 @@ fn names(request: &csr::Pkcs10Request) -> Result<Vec<SanType>, rcgen::Error> {
         .collect()
 }
 
-fn pem(label: &str, der: &[u8]) -> String {
+/// Encodes DER as one PEM block.
+pub(crate) fn pem(label: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let mut out = format!("-----BEGIN {label}-----\n");
     for line in text.as_bytes().chunks(PEM_LINE_CHARS) {
