@@ -20,7 +20,7 @@ use kontiki_pki::rotation::Validity;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
-use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Certificate, CertificateDer, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -230,7 +230,7 @@ impl Machine for MachineService {
         Ok(Response::new(status::response(self.machine.status())))
     }
 
-    type LogsStream = ReceiverStream<Result<LogsResponse, Status>>;
+    type LogsStream = logs::LogStream;
 
     async fn logs(
         &self,
@@ -238,7 +238,7 @@ impl Machine for MachineService {
     ) -> Result<Response<Self::LogsStream>, Status> {
         let request = request.into_inner();
         let lines = usize::try_from(request.lines).unwrap_or(usize::MAX);
-        let stream = logs::read(request.source(), lines, request.follow).await;
+        let stream = logs::read(request.source(), lines, request.follow);
         stream
             .map(Response::new)
             .map_err(|e| Status::not_found(format!("there is no such log: {e}")))

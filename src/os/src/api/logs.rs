@@ -7,9 +7,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::stream::{self, BoxStream, StreamExt};
 use rustix::fs::OFlags;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::{LogSource, LogsResponse};
@@ -21,57 +20,44 @@ const CONTAINERD: &str = "/var/lib/kontiki/containerd.log";
 const TAIL_BYTES_MAX: u64 = 4 << 20;
 /// The poll interval for new lines.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The maximum number of responses that are queued for a slow client.
-const QUEUED_RESPONSES_MAX: usize = 4;
 /// The read buffer. `/dev/kmsg` returns one whole record or an error.
 const BUFFER_BYTES: usize = 16 << 10;
 
-/// Sends the last lines and, with `follow`, all later ones until the client disconnects.
-pub(super) async fn read(
-    source: LogSource,
-    lines: usize,
-    follow: bool,
-) -> io::Result<ReceiverStream<Result<LogsResponse, Status>>> {
+/// The responses to one request for a log.
+pub(super) type LogStream = BoxStream<'static, Result<LogsResponse, Status>>;
+
+/// Streams the last lines and, with `follow`, all later ones. The log is read only while the client polls the stream.
+pub(super) fn read(source: LogSource, lines: usize, follow: bool) -> io::Result<LogStream> {
     let path = match source {
         LogSource::Node => supervisor::LOG_FILE,
         LogSource::Kernel => KERNEL_LOG,
         LogSource::Containerd => CONTAINERD,
     };
-    let mut log = LogReader::open(path.into(), source == LogSource::Kernel)?;
-    let (sender, responses) = mpsc::channel(QUEUED_RESPONSES_MAX);
-    tokio::spawn(async move {
-        let mut lines = lines;
-        loop {
-            let read = tokio::task::spawn_blocking(move || {
-                let text = log.read_lines(lines);
-                (log, text)
-            });
-            let Ok((returned, text)) = read.await else {
-                return;
-            };
-            log = returned;
-            let response = match text {
+    let log = LogReader::open(path.into(), source == LogSource::Kernel)?;
+    Ok(into_stream(log, lines, follow))
+}
+
+fn into_stream(log: LogReader, tail_lines: usize, follow: bool) -> LogStream {
+    let texts = stream::try_unfold((log, true), move |(mut log, is_first)| async move {
+        if !is_first {
+            if !follow {
+                return io::Result::Ok(None);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let lines_max = if is_first { tail_lines } else { usize::MAX };
+        let read = move || Ok(Some((log.read_lines(lines_max)?, (log, false))));
+        tokio::task::spawn_blocking(read).await?
+    });
+    texts
+        .filter_map(|text| async {
+            match text {
                 Ok(text) if text.is_empty() => None,
                 Ok(text) => Some(Ok(LogsResponse { text })),
                 Err(e) => Some(Err(Status::aborted(format!("cannot read the log: {e}")))),
-            };
-            let is_last = !follow || matches!(response, Some(Err(_)));
-            if let Some(response) = response
-                && sender.send(response).await.is_err()
-            {
-                return;
             }
-            if is_last {
-                return;
-            }
-            lines = usize::MAX;
-            tokio::select! {
-                () = sender.closed() => return,
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-            }
-        }
-    });
-    Ok(ReceiverStream::new(responses))
+        })
+        .boxed()
 }
 
 struct LogReader {
@@ -174,6 +160,21 @@ mod tests {
         std::fs::write(&path, "five\n").expect("written");
         assert_eq!(log.read_lines(9).expect("read"), "four\nfive\n");
         assert_eq!(log.read_lines(9).expect("read"), "");
+    }
+
+    #[tokio::test]
+    async fn the_stream_ends_after_the_last_lines_unless_it_follows() {
+        let mut file = tempfile::NamedTempFile::new().expect("a file");
+        write!(file, "one\ntwo\n").expect("written");
+        let open_stream = |follow| {
+            let log = LogReader::open(file.path().into(), false).expect("opened");
+            into_stream(log, 1, follow).map(|response| response.expect("a response").text)
+        };
+        assert_eq!(open_stream(false).collect::<Vec<_>>().await, ["two\n"]);
+        let mut followed = open_stream(true);
+        assert_eq!(followed.next().await.as_deref(), Some("two\n"));
+        write!(file, "three\nfour\n").expect("written");
+        assert_eq!(followed.next().await.as_deref(), Some("three\nfour\n"));
     }
 
     #[test]
