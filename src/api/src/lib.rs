@@ -6,7 +6,6 @@
 //! Invariants: everything here is a pure function over plain data. This crate knows of no server, no store and no
 //! transport, and it never decodes an object into a typed struct that would drop fields it does not know.
 
-pub mod annotations;
 pub mod catalogue;
 pub mod claim_volume;
 pub mod cron;
@@ -31,6 +30,7 @@ pub mod status;
 pub mod taints;
 pub mod user;
 pub mod versions;
+pub mod well_known;
 
 pub use catalogue::{GroupVersion, Resource};
 pub use meta::{ObjectMeta, OwnerReference};

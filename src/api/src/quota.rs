@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::object::{get, int, list, text};
 use crate::resource_list::{self, HUGE_PAGES, ResourceField, ResourceList};
+use crate::well_known::{DEVICE_CLASS_RESOURCE_PREFIX, STORAGE_CLASS_ANNOTATION};
 use crate::{Quantity, Resource};
 
 mod extended_devices;
@@ -14,16 +15,12 @@ pub use extended_devices::{ExtendedDevices, owner_of_extended_claim};
 
 const REQUESTS: &str = "requests.";
 const LIMITS: &str = "limits.";
-/// The prefix of extended resources that are backed by a DeviceClass.
-const DEVICE_CLASS: &str = "deviceclass.resource.kubernetes.io/";
 /// Separates the name of a storage class from the resource of its claims.
 const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
 /// The suffix after the name of a DeviceClass in the name of a quota resource.
 const CLASS_DEVICES: &str = ".deviceclass.resource.k8s.io/devices";
 /// The usage of a request with the allocation mode `All`.
 const ALL_DEVICES: i64 = 32;
-/// The deprecated annotation with the storage class of a claim.
-const STORAGE_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// Resources of pods that need no prefix.
 const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
@@ -183,7 +180,8 @@ pub fn tracks(resource: &Resource, name: &str) -> bool {
 
 /// Whether this is an extended resource.
 fn is_extended(name: &str) -> bool {
-    name.starts_with(DEVICE_CLASS) || name.contains('/') && !name.contains("kubernetes.io/")
+    name.starts_with(DEVICE_CLASS_RESOURCE_PREFIX)
+        || name.contains('/') && !name.contains("kubernetes.io/")
 }
 
 /// Whether a limit of this name in a quota is about an extended resource, which pods and [`ExtendedDevices`] use.

@@ -63,9 +63,6 @@ mod validating_admission_policy;
 mod validating_admission_webhook;
 pub(crate) mod webhook;
 
-/// The annotation of mirror pods: a kubelet runs them from its own configuration and reports them to the API.
-const MIRROR_POD: &str = "kubernetes.io/config.mirror";
-
 /// The operation of an admission request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kontiki_api::object::{int, is_true, list, text};
+use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use kontiki_api::{Resource, catalogue, interned};
 use kontiki_reconcile::WorkQueue;
 use parking_lot::{Mutex, RwLock};
@@ -30,8 +31,6 @@ const GROUP_PRIORITY_MAX: i64 = 20_001;
 /// The priority of custom resource groups. Built-in groups have higher ones; versions are sorted by name.
 pub(crate) const CUSTOM_GROUP_PRIORITY: i64 = 1000;
 pub(crate) const CUSTOM_VERSION_PRIORITY: i64 = 100;
-/// The label of EndpointSlices with the name of their Service.
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 /// Upstream's priorities of the built-in groups.
 const GROUP_PRIORITIES: [(&str, i64); 21] = [
@@ -349,7 +348,7 @@ impl CacheFollower for ServiceFollower {
         }
         let (namespace, name) = keys::split_namespaced_name(place);
         let mut labels = new.into_iter().flat_map(|entry| entry.labels.iter());
-        let service_label = labels.find(|(key, _)| **key == *SERVICE_NAME);
+        let service_label = labels.find(|(key, _)| **key == *SERVICE_NAME_LABEL);
         match (service_label, new) {
             (Some((_, service)), _) => self.0.check_service(namespace, Some(service)),
             (None, Some(_)) => self.0.check_service(namespace, Some(name)),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_api::well_known::HEADLESS_SERVICE_LABEL;
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQueue, run};
 use serde_json::{Value, json};
 
@@ -13,7 +14,7 @@ use crate::controller_utils::ReconcileIntervals;
 use crate::endpoint_utils::{
     enqueue_services_of_pods, has_managed_endpoints, selects, should_pod_be_in_endpoints,
 };
-use crate::endpointslice::plan::{HEADLESS, group_endpoints_by_ports};
+use crate::endpointslice::plan::group_endpoints_by_ports;
 use crate::views::{Endpoint, EndpointPort, Endpoints, Pod, Service};
 use crate::writes::{delete_if_unchanged, is_namespace_terminating, patch_if_unchanged};
 
@@ -142,9 +143,9 @@ impl Reconciler<Key> for EndpointsController {
         let (subsets, truncated) = subsets(&service, &pods);
         let mut labels = service.metadata.labels.clone();
         labels.insert(MANAGED_BY.into(), MANAGER.into());
-        labels.remove(HEADLESS);
+        labels.remove(HEADLESS_SERVICE_LABEL);
         if service.is_headless() {
-            labels.insert(HEADLESS.into(), String::new());
+            labels.insert(HEADLESS_SERVICE_LABEL.into(), String::new());
         }
         let over_capacity = truncated.then_some("truncated");
         let written = match current {

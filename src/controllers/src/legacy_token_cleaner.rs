@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_api::pod_references::referenced_objects;
+use kontiki_api::well_known::{LEGACY_TOKEN_INVALID_SINCE_LABEL, LEGACY_TOKEN_LAST_USED_LABEL};
 use kontiki_base::Clock;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, ListParams, Reconciler, WorkQueue, run,
@@ -26,10 +27,6 @@ const WORKERS: usize = 1;
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// How long a token is unused before it becomes invalid, and invalid before it is deleted (upstream's `cleanUpPeriod`).
 const UNUSED_MIN: Duration = Duration::from_secs(365 * 24 * 3600);
-/// The label with the date on which the token was last used.
-const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
-/// The label with the date since which the token is invalid.
-const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 /// The `ConfigMap` with the date since which uses are recorded.
 const TRACKING: (&str, &str) = (
     "kube-system",
@@ -74,7 +71,7 @@ fn plan(secret: &TokenSecret, account: Option<&Account>, old_before: &str) -> Co
     let m = &secret.metadata;
     let label = |name: &str| m.labels.get(name).map_or("", String::as_str);
     let created = m.creation_timestamp.as_deref().unwrap_or_default();
-    let last_used = label(LAST_USED);
+    let last_used = label(LEGACY_TOKEN_LAST_USED_LABEL);
     let is_unused = match last_used {
         "" => true,
         date => is_date(date) && date < old_before,
@@ -84,7 +81,7 @@ fn plan(secret: &TokenSecret, account: Option<&Account>, old_before: &str) -> Co
     if !is_old || !is_generated || m.is_deleting() {
         return Command::Keep;
     }
-    match label(INVALID_SINCE) {
+    match label(LEGACY_TOKEN_INVALID_SINCE_LABEL) {
         date if !is_date(date) => Command::Invalidate,
         date if date < old_before => Command::Delete,
         _ => Command::Keep,
@@ -131,7 +128,7 @@ impl Reconciler<()> for LegacyTokenCleaner {
             if command == Command::Delete {
                 delete_if_unchanged(&self.client, r, m).await?;
             } else {
-                let patch = json!({"metadata": {"labels": {INVALID_SINCE: date_of(now)}}});
+                let patch = json!({"metadata": {"labels": {LEGACY_TOKEN_INVALID_SINCE_LABEL: date_of(now)}}});
                 patch_if_unchanged(&self.client, &self.secrets, r, &*secret, "", patch).await?;
             }
         }
@@ -174,24 +171,34 @@ mod tests {
             ("s", old, json!({}), Command::Invalidate),
             ("s", new, json!({}), Command::Keep),
             ("by-a-user", old, json!({}), Command::Keep),
-            ("s", old, json!({LAST_USED: "2029-06-01"}), Command::Keep),
-            ("s", old, json!({LAST_USED: "soon"}), Command::Keep),
             (
                 "s",
                 old,
-                json!({LAST_USED: "2028-06-01"}),
-                Command::Invalidate,
-            ),
-            (
-                "s",
-                old,
-                json!({INVALID_SINCE: "2029-06-01"}),
+                json!({LEGACY_TOKEN_LAST_USED_LABEL: "2029-06-01"}),
                 Command::Keep,
             ),
             (
                 "s",
                 old,
-                json!({INVALID_SINCE: "2028-06-01"}),
+                json!({LEGACY_TOKEN_LAST_USED_LABEL: "soon"}),
+                Command::Keep,
+            ),
+            (
+                "s",
+                old,
+                json!({LEGACY_TOKEN_LAST_USED_LABEL: "2028-06-01"}),
+                Command::Invalidate,
+            ),
+            (
+                "s",
+                old,
+                json!({LEGACY_TOKEN_INVALID_SINCE_LABEL: "2029-06-01"}),
+                Command::Keep,
+            ),
+            (
+                "s",
+                old,
+                json!({LEGACY_TOKEN_INVALID_SINCE_LABEL: "2028-06-01"}),
                 Command::Delete,
             ),
         ] {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use kontiki_reconcile::{CallError, Client, Informer, Selection};
 use serde_json::Value;
 
@@ -10,8 +11,6 @@ use crate::context::{ControllerContext, Key};
 use crate::views::EndpointSlice;
 use crate::writes::{delete_if_unchanged, patch_if_unchanged};
 
-/// The label that names the Service of a slice.
-pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// The label that names the controller of a slice.
 pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 /// The index of slices by Service.
@@ -95,7 +94,7 @@ impl ManagedEndpointSlices {
 }
 
 fn service_of(slice: &EndpointSlice) -> Option<Key> {
-    let name = slice.metadata.labels.get(SERVICE_NAME)?;
+    let name = slice.metadata.labels.get(SERVICE_NAME_LABEL)?;
     Some((slice.metadata.namespace.clone(), name.clone()))
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
+use kontiki_api::well_known::NO_PROVISIONER;
 use kontiki_reconcile::volumes::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
 use kontiki_reconcile::{
     Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue,
@@ -30,8 +31,6 @@ const WORKERS: usize = 1;
 const NAME: &str = "persistentvolume-controller";
 /// The annotation of a volume with its provisioner.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// The provisioner of classes whose volumes are created by hand.
-const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// How often a claim that waits for its data source is reconciled.
 const SOURCE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The two types of events, as values of `is_warning`.

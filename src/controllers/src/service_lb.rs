@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ipnet::IpNet;
-use kontiki_api::annotations::{ANNOUNCED_BY, EXCLUDE_FROM_LOAD_BALANCERS};
 use kontiki_api::catalogue::known;
+use kontiki_api::well_known::{ANNOUNCED_BY, EXCLUDE_FROM_LOAD_BALANCERS};
 use kontiki_base::{DualStack, IpFamily};
 use kontiki_reconcile::{
     Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, PatchKind, Reconciler,

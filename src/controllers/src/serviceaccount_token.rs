@@ -9,6 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
 use kontiki_api::meta::null_is_default;
+use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
 use kontiki_api::{ApiError, ObjectMeta, object};
 use kontiki_reconcile::{
     Action, CallError, Client, Event, Informer, Reconciler, Selection, View, WorkQueue, run,
@@ -20,7 +21,6 @@ use crate::context::{ControllerContext, Key, key_of};
 use crate::writes::{delete_if_unchanged, patch_if_unchanged};
 
 const WORKERS: usize = 5;
-const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 
 /// A Secret and the ServiceAccount that its token is for.
@@ -70,7 +70,10 @@ impl View for Account {
 impl TokenSecret {
     /// The name of the Secret's ServiceAccount.
     pub(crate) fn account(&self) -> &str {
-        let name = self.metadata.annotations.get(ACCOUNT_NAME);
+        let name = self
+            .metadata
+            .annotations
+            .get(SERVICE_ACCOUNT_NAME_ANNOTATION);
         name.map_or("", String::as_str)
     }
 
@@ -202,8 +205,7 @@ impl TokensController {
         if data.is_empty() {
             return Ok(None);
         }
-        let annotations =
-            json!({ACCOUNT_NAME: account.metadata.name, ACCOUNT_UID: account.metadata.uid});
+        let annotations = json!({SERVICE_ACCOUNT_NAME_ANNOTATION: account.metadata.name, ACCOUNT_UID: account.metadata.uid});
         Ok(Some(
             json!({"metadata": {"annotations": annotations}, "data": data}),
         ))

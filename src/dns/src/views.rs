@@ -7,11 +7,9 @@ use std::net::IpAddr;
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
+use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use kontiki_reconcile::View;
 use serde::{Deserialize, Deserializer, Serialize};
-
-/// The label that names a slice's service.
-const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// A Service.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

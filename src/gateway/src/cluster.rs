@@ -9,12 +9,13 @@ use async_trait::async_trait;
 use futures::future::{join, join_all};
 use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
+use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_base::{Clock, Tasks};
 use kontiki_reconcile::{Api, ChangeTracker, Event, Informer, Selection, View};
 
 use crate::data_objects::ReferencedObjects;
 use crate::gateway_api;
-use crate::ingress::class::{CONTROLLER, ServedClasses};
+use crate::ingress::class::ServedClasses;
 use crate::objects::Objects;
 use crate::plan::{Change, GatewayPlan, PlanOptions};
 use crate::views::gateway_api::{
@@ -83,7 +84,7 @@ impl RootInformers {
         let classes = ServedClasses::of(&self.classes.list());
         let is_served = |g: &GatewayView| {
             let class = self.gateway_classes.get("", &g.spec.gateway_class_name);
-            class.is_some_and(|c| c.spec.controller_name == CONTROLLER)
+            class.is_some_and(|c| c.spec.controller_name == GATEWAY_CONTROLLER_NAME)
         };
         self.ingresses.list().iter().any(|i| classes.includes(i))
             || self.gateways.list().iter().any(|g| is_served(g))

@@ -126,6 +126,7 @@ impl PlanObserver for LeaderObserver {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
     use kontiki_base::SystemClock;
     use kontiki_reconcile::fake::FakeApi;
     use serde_json::{Value, json};
@@ -134,7 +135,6 @@ mod tests {
     use crate::announcement::PORTS_ANNOTATION;
     use crate::cluster::{ingress_classes, ingresses};
     use crate::gateway_api::{gateway_classes, gateways};
-    use crate::ingress::class::CONTROLLER;
     use crate::plan::fake::{certificate, secret};
 
     fn node(name: &str, ip: &str, is_ready: bool) -> Value {
@@ -189,7 +189,7 @@ mod tests {
         }
         api.put(
             gateway_classes(),
-            json!({"metadata": {"name": "kontiki"}, "spec": {"controllerName": CONTROLLER}}),
+            json!({"metadata": {"name": "kontiki"}, "spec": {"controllerName": GATEWAY_CONTROLLER_NAME}}),
         );
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         GatewayControllers::start((80, 443), &api.api(), &clock, &tasks).expect("they start");

@@ -153,6 +153,7 @@ impl NodeGateway {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
     use kontiki_reconcile::fake::FakeApi;
     use serde_json::{Value, json};
     use tokio::sync::watch;
@@ -213,7 +214,7 @@ mod tests {
             https_port: 443,
         };
         api.put(known::nodes(), json!({"metadata": {"name": "n1"}}));
-        let class = json!({"metadata": {"name": "kontiki"}, "spec": {"controller": crate::ingress::class::CONTROLLER}});
+        let class = json!({"metadata": {"name": "kontiki"}, "spec": {"controller": GATEWAY_CONTROLLER_NAME}});
         api.put(ingress_classes(), class);
         let proxy = Arc::new(FakeProxy(configs));
         Gateway::start(&options, &api.api(), proxy, &tasks).expect("it starts");

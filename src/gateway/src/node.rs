@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use kontiki_api::ObjectMeta;
-use kontiki_api::annotations::EXCLUDE_FROM_LOAD_BALANCERS;
 use kontiki_api::meta::null_is_default;
+use kontiki_api::well_known::EXCLUDE_FROM_LOAD_BALANCERS;
 use kontiki_base::IpFamily;
 use kontiki_reconcile::View;
 use serde::Deserialize;

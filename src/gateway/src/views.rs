@@ -8,15 +8,12 @@ use std::sync::{Arc, OnceLock};
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
+use kontiki_api::well_known::{INGRESS_CLASS_ANNOTATION, SERVICE_NAME_LABEL};
 use kontiki_reconcile::View;
 use serde::{Deserialize, Deserializer};
 
 /// The prefix of the annotations of ingress-nginx.
 pub const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
-/// The deprecated annotation of an Ingress with its class.
-pub const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-/// The label of a slice with the name of its Service.
-pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// A namespace and a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -311,7 +308,7 @@ fn ingress_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Object
     let mut metadata = ObjectMeta::deserialize(deserializer)?;
     metadata
         .annotations
-        .retain(|key, _| key.starts_with(NGINX_PREFIX) || key == CLASS_ANNOTATION);
+        .retain(|key, _| key.starts_with(NGINX_PREFIX) || key == INGRESS_CLASS_ANNOTATION);
     Ok(metadata)
 }
 

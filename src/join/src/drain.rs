@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_api::{ObjectMeta, Reason};
 use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, PatchKind};
 use serde::Deserialize;
@@ -10,8 +11,6 @@ use serde_json::json;
 
 /// How often remaining pods are listed, and evictions retried that a disruption budget did not allow.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The annotation of mirror pods, which represent static pods of the node.
-const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 /// Why a node is not drained.
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +80,7 @@ fn filter(pod: &PodView) -> DrainFilter {
         .iter()
         .find(|o| o.controller == Some(true));
     match controller {
-        _ if metadata.annotations.contains_key(MIRROR_ANNOTATION) => DrainFilter::Skip,
+        _ if metadata.annotations.contains_key(MIRROR_POD_ANNOTATION) => DrainFilter::Skip,
         Some(o) if o.kind == "DaemonSet" => DrainFilter::Skip,
         Some(_) => DrainFilter::Evict,
         None if matches!(pod.status.phase.as_str(), "Succeeded" | "Failed") => DrainFilter::Evict,
@@ -229,7 +228,7 @@ mod tests {
         assert_eq!(filter_pod(pod("a", Some("DaemonSet"))), DrainFilter::Skip);
         assert_eq!(filter_pod(pod("a", None)), DrainFilter::Unmanaged);
         let mut mirror = pod("a", Some("Node"));
-        mirror["metadata"]["annotations"][MIRROR_ANNOTATION] = "x".into();
+        mirror["metadata"]["annotations"][MIRROR_POD_ANNOTATION] = "x".into();
         assert_eq!(filter_pod(mirror), DrainFilter::Skip);
         let mut done = pod("a", None);
         done["status"]["phase"] = "Succeeded".into();

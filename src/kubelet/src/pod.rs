@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::Toleration;
+use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_reconcile::View;
 use kontiki_reconcile::devices::{ExtendedResourceClaimStatus, PodResourceClaim};
 use serde::{Deserialize, Serialize};
@@ -32,9 +33,6 @@ pub use resources::{Qos, Resources};
 pub use security_context::{
     Capabilities, PodSecurityContext, SeLinuxOptions, SecurityContext, SecurityProfile, Sysctl,
 };
-
-/// The annotation that marks a mirror pod, the API object of a static pod.
-pub const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 /// A pod.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -304,7 +302,7 @@ impl Pod {
     /// Whether this is the mirror pod of a static pod.
     pub fn is_mirror(&self) -> bool {
         let annotations = &self.metadata.annotations;
-        annotations.contains_key(MIRROR_ANNOTATION)
+        annotations.contains_key(MIRROR_POD_ANNOTATION)
     }
 
     /// `namespace/name`, for logs.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
+use kontiki_api::well_known::ZONE_LABEL;
 use kontiki_base::Tasks;
 use kontiki_reconcile::{Api, Event, Informer, Selection};
 
@@ -12,7 +13,7 @@ use crate::config::ProxyConfig;
 use crate::metrics::ProxyMetrics;
 use crate::proxy_health::{ProxyHealth, TO_BE_DELETED_TAINT};
 use crate::service_name::ServiceName;
-use crate::views::{EndpointSliceView, NodeView, ServiceView, TRIGGER_TIME_ANNOTATION, ZONE_LABEL};
+use crate::views::{EndpointSliceView, NodeView, ServiceView, TRIGGER_TIME_ANNOTATION};
 
 /// The index of slices by the name of their Service.
 pub(crate) const BY_SERVICE: &str = "service";

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::well_known::ZONE_LABEL;
 use kontiki_base::{Backoff, chain};
 use kontiki_host::HostNetwork;
 use kontiki_reconcile::{EventRecorder, ObjectRef};
@@ -29,7 +30,7 @@ use crate::service_health::ServiceHealthServer;
 
 use crate::service_name::ServiceName;
 use crate::stale_flows;
-use crate::views::{ServiceView, ZONE_LABEL};
+use crate::views::ServiceView;
 
 /// How often to check that no other program has removed the rules.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);

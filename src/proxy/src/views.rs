@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use kontiki_api::ObjectMeta;
-use kontiki_api::annotations::EXCLUDE_FROM_LOAD_BALANCERS;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::Taint;
+use kontiki_api::well_known::{EXCLUDE_FROM_LOAD_BALANCERS, SERVICE_NAME_LABEL};
 use kontiki_reconcile::View;
 use serde::Deserialize;
 
@@ -13,12 +13,6 @@ use crate::service_name::ServiceName;
 
 /// A Service with this label is handled by another proxy.
 pub const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
-/// The label of slices of headless Services, which are ignored.
-pub const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
-/// The label of a slice with the name of its Service.
-pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
-/// The label of a Node with its zone.
-pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// The annotation of a slice with the time of the pod change that caused its last update.
 pub const TRIGGER_TIME_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 

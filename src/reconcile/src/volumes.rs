@@ -8,6 +8,7 @@ use kontiki_api::labels::LabelSelector;
 use kontiki_api::local_volumes::SNAPSHOT_GROUP;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
+use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
 use kontiki_api::{ObjectMeta, Quantity};
 use serde::Deserialize;
 use serde_json::Value;
@@ -20,8 +21,6 @@ pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// The annotation of volumes and claims that were bound by a component of the cluster and not by their creators.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// The older form of `spec.storageClassName`, which takes precedence.
-const STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// A PersistentVolume.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -231,7 +230,7 @@ impl PersistentVolume {
 
     /// The name of the volume's StorageClass, or empty.
     pub fn class(&self) -> &str {
-        let annotation = self.metadata.annotations.get(STORAGE_CLASS);
+        let annotation = self.metadata.annotations.get(STORAGE_CLASS_ANNOTATION);
         annotation.unwrap_or(&self.spec.storage_class_name)
     }
 
@@ -314,12 +313,15 @@ impl PersistentVolumeClaim {
     /// Whether the claim sets a class. The empty class counts, and excludes the default class.
     pub fn has_class(&self) -> bool {
         self.spec.storage_class_name.is_some()
-            || self.metadata.annotations.contains_key(STORAGE_CLASS)
+            || self
+                .metadata
+                .annotations
+                .contains_key(STORAGE_CLASS_ANNOTATION)
     }
 
     /// The name of the claim's StorageClass, or empty.
     pub fn class(&self) -> &str {
-        let annotation = self.metadata.annotations.get(STORAGE_CLASS);
+        let annotation = self.metadata.annotations.get(STORAGE_CLASS_ANNOTATION);
         let class = annotation.or(self.spec.storage_class_name.as_ref());
         class.map_or("", String::as_str)
     }
@@ -372,7 +374,7 @@ mod tests {
     #[test]
     fn the_annotation_of_a_volume_names_its_class_before_the_field() {
         let volume = json!({
-            "metadata": {"name": "v", "annotations": {STORAGE_CLASS: "fast"}},
+            "metadata": {"name": "v", "annotations": {STORAGE_CLASS_ANNOTATION: "fast"}},
             "spec": {"storageClassName": "slow"}, "status": {"phase": "Available"},
         });
         let volumes = [Arc::new(serde_json::from_value(volume).expect("a volume"))];

@@ -4,18 +4,24 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::{CLASS_DEVICES, DEVICE_CLASS, REQUESTS, devices};
+use super::{CLASS_DEVICES, REQUESTS, devices};
 use crate::Quantity;
 use crate::catalogue::known;
 use crate::object::{get, is_true, list, name, text, uid};
 use crate::resource_list::ResourceList;
-
-/// Marks the claim that the scheduler has created for the extended resources of a pod.
-const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
+use crate::well_known::{DEVICE_CLASS_RESOURCE_PREFIX, EXTENDED_RESOURCE_CLAIM_ANNOTATION};
 
 /// The owner reference to the pod for whose extended resources a claim was created, if the claim says so.
 pub fn owner_of_extended_claim(claim: &Value) -> Option<&Value> {
-    if text(claim, &["metadata", "annotations", ANNOTATION]) != "true" {
+    if text(
+        claim,
+        &[
+            "metadata",
+            "annotations",
+            EXTENDED_RESOURCE_CLAIM_ANNOTATION,
+        ],
+    ) != "true"
+    {
         return None;
     }
     let mut owners = list(claim, &["metadata", "ownerReferences"]).iter();
@@ -45,7 +51,7 @@ impl ExtendedDevices {
             let class = resource.strip_suffix(CLASS_DEVICES).unwrap_or_default();
             let object = self.classes.iter().find(|c| name(c) == class);
             let explicit = object.and_then(|c| get(c, &["spec", "extendedResourceName"])?.as_str());
-            let implicit = format!("{DEVICE_CLASS}{class}");
+            let implicit = format!("{DEVICE_CLASS_RESOURCE_PREFIX}{class}");
             for extended in explicit.into_iter().chain([&*implicit]) {
                 let sum = out.entry(format!("{REQUESTS}{extended}"));
                 let sum = sum.or_insert(Quantity::ZERO);
@@ -93,7 +99,7 @@ mod tests {
         let request = json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 3});
         let mut claim = json!({"metadata": {"name": name}, "spec": {"devices": {"requests": [{"exactly": request}]}}});
         if let Some(uid) = pod_uid {
-            claim["metadata"]["annotations"] = json!({ANNOTATION: "true"});
+            claim["metadata"]["annotations"] = json!({EXTENDED_RESOURCE_CLAIM_ANNOTATION: "true"});
             claim["metadata"]["ownerReferences"] =
                 json!([{"apiVersion": "v1", "kind": "Pod", "uid": uid, "controller": true}]);
         }

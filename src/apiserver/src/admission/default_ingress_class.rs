@@ -3,16 +3,12 @@
 use async_trait::async_trait;
 use kontiki_api::ApiError;
 use kontiki_api::object::{get, map_mut};
+use kontiki_api::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, INGRESS_CLASS_ANNOTATION};
 
 use super::default_class::default_class;
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
 pub(super) struct DefaultIngressClass;
-
-/// The annotation that makes an Ingress class the default.
-const IS_DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
-/// The annotation with which older clients choose a class.
-const CLASS: &str = "kubernetes.io/ingress.class";
 
 #[async_trait]
 impl AdmissionPlugin for DefaultIngressClass {
@@ -31,11 +27,15 @@ impl AdmissionPlugin for DefaultIngressClass {
     ) -> Result<(), ApiError> {
         let ingress = request.object_mut();
         let is_set = |path: &[&str]| get(ingress, path).is_some_and(|v| !v.is_null());
-        if is_set(&["spec", "ingressClassName"]) || is_set(&["metadata", "annotations", CLASS]) {
+        if is_set(&["spec", "ingressClassName"])
+            || is_set(&["metadata", "annotations", INGRESS_CLASS_ANNOTATION])
+        {
             return Ok(());
         }
         let classes = ("networking.k8s.io", "ingressclasses");
-        if let Some(class) = default_class(cx.objects, classes, IS_DEFAULT_CLASS, None) {
+        if let Some(class) =
+            default_class(cx.objects, classes, DEFAULT_INGRESS_CLASS_ANNOTATION, None)
+        {
             map_mut(ingress, &["spec"]).insert("ingressClassName".into(), class.into());
         }
         Ok(())
@@ -53,7 +53,8 @@ mod tests {
     #[test]
     fn an_ingress_without_a_class_gets_the_default_one() {
         let class = |name: &str, default: &str| {
-            let metadata = json!({"name": name, "annotations": {IS_DEFAULT_CLASS: default}});
+            let metadata =
+                json!({"name": name, "annotations": {DEFAULT_INGRESS_CLASS_ANNOTATION: default}});
             let class = json!({ "metadata": metadata });
             ("networking.k8s.io", "ingressclasses", "", class)
         };
@@ -69,7 +70,8 @@ mod tests {
         };
         assert_eq!(class_of(json!({"spec": {}})), "b");
         assert_eq!(class_of(json!({"spec": {"ingressClassName": "x"}})), "x");
-        let annotated = json!({"metadata": {"annotations": {CLASS: "x"}}, "spec": {}});
+        let annotated =
+            json!({"metadata": {"annotations": {INGRESS_CLASS_ANNOTATION: "x"}}, "spec": {}});
         assert_eq!(class_of(annotated), Value::Null);
     }
 }

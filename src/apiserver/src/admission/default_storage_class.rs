@@ -2,17 +2,13 @@
 
 use async_trait::async_trait;
 use kontiki_api::object::{get, map_mut};
+use kontiki_api::well_known::{DEFAULT_STORAGE_CLASS_ANNOTATION, STORAGE_CLASS_ANNOTATION};
 use kontiki_api::{ApiError, local_volumes};
 
 use super::default_class::default_class;
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
 pub(super) struct DefaultStorageClass;
-
-/// The annotation that makes a storage class the default.
-const IS_DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
-/// The deprecated annotation with the storage class of a claim.
-const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 #[async_trait]
 impl AdmissionPlugin for DefaultStorageClass {
@@ -31,15 +27,17 @@ impl AdmissionPlugin for DefaultStorageClass {
     ) -> Result<(), ApiError> {
         let claim = request.object_mut();
         let is_set = |path: &[&str]| get(claim, path).is_some_and(|class| !class.is_null());
-        if is_set(&["spec", "storageClassName"]) || is_set(&["metadata", "annotations", CLASS]) {
+        if is_set(&["spec", "storageClassName"])
+            || is_set(&["metadata", "annotations", STORAGE_CLASS_ANNOTATION])
+        {
             return Ok(());
         }
         let classes = ("storage.k8s.io", "storageclasses");
         if let Some(class) = default_class(
             cx.objects,
             classes,
-            IS_DEFAULT_CLASS,
-            Some(local_volumes::CLASS),
+            DEFAULT_STORAGE_CLASS_ANNOTATION,
+            Some(STORAGE_CLASS_ANNOTATION),
         ) {
             map_mut(claim, &["spec"]).insert("storageClassName".into(), class.into());
         }
@@ -58,7 +56,7 @@ mod tests {
     #[test]
     fn a_claim_gets_the_newest_default_class_other_than_the_built_in_one() {
         let class = |name: &str, created: &str, default: &str| {
-            let metadata = json!({"name": name, "creationTimestamp": created, "annotations": {IS_DEFAULT_CLASS: default}});
+            let metadata = json!({"name": name, "creationTimestamp": created, "annotations": {DEFAULT_STORAGE_CLASS_ANNOTATION: default}});
             (
                 "storage.k8s.io",
                 "storageclasses",
@@ -76,7 +74,8 @@ mod tests {
             catalogue::by_name("", "v1", "persistentvolumeclaims").expect("in the catalogue");
         let admitted = testing::admit(&DefaultStorageClass, &objects, claims, json!({"spec": {}}));
         assert_eq!(admitted.expect("admitted")["spec"]["storageClassName"], "b");
-        let annotated = json!({"metadata": {"annotations": {CLASS: ""}}, "spec": {}});
+        let annotated =
+            json!({"metadata": {"annotations": {STORAGE_CLASS_ANNOTATION: ""}}, "spec": {}});
         let admitted = testing::admit(&DefaultStorageClass, &objects, claims, annotated);
         assert_eq!(admitted.expect("admitted")["spec"], json!({}));
     }

@@ -3,10 +3,11 @@
 
 use async_trait::async_trait;
 use kontiki_api::object::{self, get, is_true, list, text};
+use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_api::{ApiError, catalogue};
 use serde_json::Value;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, MIRROR_POD, Operation};
+use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
 use kontiki_api::pod_references::{referenced_objects, unnamed_projected_resource};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, NODE_USER_PREFIX, node_identity};
@@ -160,9 +161,9 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
             "node {node:?} can only create pods with {requirement}"
         ))
     };
-    if get(pod, &["metadata", "annotations", MIRROR_POD]).is_none() {
+    if get(pod, &["metadata", "annotations", MIRROR_POD_ANNOTATION]).is_none() {
         return refuse(format!(
-            "pod does not have {MIRROR_POD:?} annotation, node {node:?} can only create mirror pods"
+            "pod does not have {MIRROR_POD_ANNOTATION:?} annotation, node {node:?} can only create mirror pods"
         ));
     }
     if text(pod, &["spec", "nodeName"]) != node {

@@ -2,15 +2,13 @@
 
 use async_trait::async_trait;
 use kontiki_api::object::{get, is_true, text};
+use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
 use kontiki_api::{ApiError, Quantity, resource_list};
 use serde_json::Value;
 
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
 
 pub(super) struct PersistentVolumeClaimResize;
-
-/// The deprecated annotation with the storage class of a claim.
-const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 #[async_trait]
 impl AdmissionPlugin for PersistentVolumeClaimResize {
@@ -58,7 +56,10 @@ fn size(claim: &Value) -> Quantity {
 }
 
 fn class(claim: &Value) -> &str {
-    match text(claim, &["metadata", "annotations", CLASS]) {
+    match text(
+        claim,
+        &["metadata", "annotations", STORAGE_CLASS_ANNOTATION],
+    ) {
         "" => text(claim, &["spec", "storageClassName"]),
         class => class,
     }

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use kontiki_api::ApiError;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{list, text};
+use kontiki_api::well_known::NODE_NAME_USER_EXTRA;
 use kontiki_auth::authorizer::Attributes;
 use serde_json::Value;
 
@@ -15,8 +16,6 @@ use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
 const GROUP: &str = "resource.k8s.io";
 const CLAIMS: &str = "resourceclaims";
-/// The key in a user's `extra` with the node of the pod that the service account token is bound to.
-const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 
 pub(super) struct ResourceClaimStatus;
 
@@ -73,7 +72,7 @@ impl AdmissionPlugin for ResourceClaimStatus {
         let is_on_node = allocated_node(&new["allocation"]).is_some_and(|node| {
             let mut extra = request.user.extra.iter();
             request.user.name.starts_with("system:serviceaccount:")
-                && extra.any(|(key, values)| key == NODE_NAME && values[..] == [node])
+                && extra.any(|(key, values)| key == NODE_NAME_USER_EXTRA && values[..] == [node])
         });
         for driver in changed_drivers(new, old) {
             let may = |prefix| may(prefix, "driver", request.namespace, driver);
@@ -132,7 +131,7 @@ mod tests {
     fn is_admitted(new: &Value, old: &Value, node: &str, right: (&str, &str, &str)) -> bool {
         let user = UserInfo {
             name: "system:serviceaccount:ns:driver".into(),
-            extra: vec![(NODE_NAME.into(), vec![node.into()])],
+            extra: vec![(NODE_NAME_USER_EXTRA.into(), vec![node.into()])],
             ..UserInfo::default()
         };
         let (options, old) = (WriteOptions::default(), json!({"status": old}));

@@ -4,11 +4,12 @@
 use async_trait::async_trait;
 use kontiki_api::object::{get, list, map_mut, text};
 use kontiki_api::pod_references::referenced_objects;
+use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_api::{ApiError, names};
 use kontiki_auth::serviceaccount::token_request::POD_TOKEN_SECONDS;
 use serde_json::{Value, json};
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, MIRROR_POD, append};
+use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append};
 
 mod secrets;
 
@@ -96,7 +97,7 @@ impl AdmissionPlugin for ServiceAccount {
 
 /// Whether the pod has the annotation of mirror pods, with any value.
 fn is_mirror_pod(pod: &Value) -> bool {
-    get(pod, &["metadata", "annotations", MIRROR_POD]).is_some()
+    get(pod, &["metadata", "annotations", MIRROR_POD_ANNOTATION]).is_some()
 }
 
 /// Checks that a mirror pod references no credentials, which would become readable for its node.
@@ -248,7 +249,7 @@ mod tests {
                 refusal.map(|why| format!("pods \"x\" is forbidden: a mirror pod may not {why}"));
             for hash in ["hash", ""] {
                 let mut pod = testing::pod(spec.clone());
-                pod["metadata"]["annotations"] = json!({MIRROR_POD: hash});
+                pod["metadata"]["annotations"] = json!({MIRROR_POD_ANNOTATION: hash});
                 let admitted =
                     testing::admit(&ServiceAccount, &objects, known::pods(), pod.clone());
                 assert_eq!(admitted.err().map(|e| e.to_string()), expected);

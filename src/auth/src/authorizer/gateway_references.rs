@@ -3,14 +3,13 @@
 
 use kontiki_api::ObjectReader;
 use kontiki_api::object::{get, list, name, namespace, text};
+use kontiki_api::well_known::{
+    DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME, INGRESS_CLASS_ANNOTATION,
+};
 use serde_json::Value;
 
-/// The controller of IngressClasses and GatewayClasses that the nodes serve.
-const CONTROLLER: &str = "kontiki.dev/gateway";
 const INGRESS_GROUP: &str = "networking.k8s.io";
 const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
-const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-const DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 /// The annotation of an Ingress that names the Secret with the users and passwords for basic authentication.
 const AUTH_ANNOTATION: &str = "nginx.ingress.kubernetes.io/auth-secret";
 
@@ -46,10 +45,10 @@ pub(super) fn references_config_map(
 fn is_of_ingress(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
     let (mut classes, mut has_default) = (Vec::new(), false);
     objects.each(INGRESS_GROUP, "ingressclasses", &mut |class| {
-        if text(class, &["spec", "controller"]) == CONTROLLER {
+        if text(class, &["spec", "controller"]) == GATEWAY_CONTROLLER_NAME {
             let default = text(
                 class,
-                &["metadata", "annotations", DEFAULT_CLASS_ANNOTATION],
+                &["metadata", "annotations", DEFAULT_INGRESS_CLASS_ANNOTATION],
             );
             has_default |= default == "true";
             classes.push(name(class).to_owned());
@@ -68,7 +67,7 @@ fn is_of_ingress(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -
             || annotation(ingress, AUTH_ANNOTATION) == secret;
         if names_secret {
             let class = match text(ingress, &["spec", "ingressClassName"]) {
-                "" => annotation(ingress, CLASS_ANNOTATION),
+                "" => annotation(ingress, INGRESS_CLASS_ANNOTATION),
                 class => class.to_owned(),
             };
             is_named = classes.contains(&class) || (class.is_empty() && has_default);
@@ -101,7 +100,7 @@ fn is_of_gateway(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -
 fn is_served(gateway: &Value, objects: &dyn ObjectReader) -> bool {
     let class = text(gateway, &["spec", "gatewayClassName"]);
     let class = objects.get(GATEWAY_GROUP, "gatewayclasses", "", class);
-    class.is_some_and(|c| text(&c, &["spec", "controllerName"]) == CONTROLLER)
+    class.is_some_and(|c| text(&c, &["spec", "controllerName"]) == GATEWAY_CONTROLLER_NAME)
 }
 
 /// Whether a ReferenceGrant lets Gateways of a namespace name a Secret of another one.
@@ -143,7 +142,7 @@ mod tests {
             let object = json!({"metadata": {"namespace": namespace, "name": "g"}, "spec": spec});
             (GATEWAY_GROUP, "gateways", object)
         };
-        let class = json!({"metadata": {"name": "kontiki"}, "spec": {"controller": CONTROLLER, "controllerName": CONTROLLER}});
+        let class = json!({"metadata": {"name": "kontiki"}, "spec": {"controller": GATEWAY_CONTROLLER_NAME, "controllerName": GATEWAY_CONTROLLER_NAME}});
         let grant = json!({"metadata": {"namespace": "certs", "name": "g"}, "spec": {
             "from": [{"group": GATEWAY_GROUP, "kind": "Gateway", "namespace": "infra"}],
             "to": [{"group": "", "kind": "Secret"}],

@@ -5,6 +5,7 @@
 
 use kontiki_api::ApiError;
 use kontiki_api::user::{MASTERS, UserInfo};
+use kontiki_api::well_known::NODE_NAME_USER_EXTRA;
 
 use super::{GROUP, with_default_groups};
 use crate::ConsistentReader;
@@ -12,8 +13,6 @@ use crate::authorizer::node::NODE_USER_PREFIX;
 use crate::authorizer::{Attributes, Authorizer, Decision, forbidden};
 use crate::serviceaccount;
 
-/// The key in a service account's `extra` with the node of the token's pod.
-const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 /// The group that impersonated nodes have.
 const NODES_GROUP: &str = "system:nodes";
 
@@ -67,7 +66,10 @@ fn modes(user: &UserInfo, impersonated: &UserInfo) -> &'static [&'static str] {
         _ if !has_name_only => &[],
         (None, true) => &["serviceaccount"],
         (Some(node), _) => {
-            let pod_node = user.extra.iter().find(|(key, _)| key == NODE_NAME);
+            let pod_node = user
+                .extra
+                .iter()
+                .find(|(key, _)| key == NODE_NAME_USER_EXTRA);
             let is_associated = pod_node.is_some_and(|(_, names)| *names == [node])
                 && serviceaccount::split_username(&user.name).is_some();
             if is_associated {
@@ -135,7 +137,7 @@ mod tests {
             ..UserInfo::default()
         };
         let mut agent = named("system:serviceaccount:ns:agent");
-        agent.extra = vec![(NODE_NAME.into(), vec!["n1".into()])];
+        agent.extra = vec![(NODE_NAME_USER_EXTRA.into(), vec!["n1".into()])];
         let modes = |user: &UserInfo, name: &str| modes(user, &named(name));
         assert_eq!(modes(&agent, "jane"), ["user-info"]);
         assert_eq!(

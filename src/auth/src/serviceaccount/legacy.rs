@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kontiki_api::user::UserInfo;
+use kontiki_api::well_known::{LEGACY_TOKEN_INVALID_SINCE_LABEL, LEGACY_TOKEN_LAST_USED_LABEL};
 use kontiki_api::{ApiError, ObjectReader, object};
 use serde_json::{Value, json};
 
@@ -19,10 +20,6 @@ const NAMESPACE: &str = "kubernetes.io/serviceaccount/namespace";
 const SECRET: &str = "kubernetes.io/serviceaccount/secret.name";
 const ACCOUNT: &str = "kubernetes.io/serviceaccount/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/serviceaccount/service-account.uid";
-/// The label that invalidates the token of a Secret.
-const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
-/// The label with the date on which the token was last used.
-const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
 
 /// Patches Secrets in the name of the API server.
 #[async_trait]
@@ -81,7 +78,11 @@ pub(super) fn user(token: &str, claims: &Value, objects: &dyn ObjectReader) -> O
     let find = |plural, name| find_undeleted(objects, plural, namespace, name, Timestamp::MAX);
     let secret = find("secrets", claim(SECRET))?;
     let is_valid = has_token(&secret, token)
-        && object::text(&secret, &["metadata", "labels", INVALID_SINCE]).is_empty();
+        && object::text(
+            &secret,
+            &["metadata", "labels", LEGACY_TOKEN_INVALID_SINCE_LABEL],
+        )
+        .is_empty();
     let (name, uid) = (claim(ACCOUNT), claim(ACCOUNT_UID));
     if !is_valid || object::uid(&find("serviceaccounts", name)?) != uid {
         return None;
@@ -94,7 +95,12 @@ pub(super) fn is_invalidated(token: &str, claims: &Value, objects: &dyn ObjectRe
     let claim = |key: &str| object::text(claims, &[key]);
     let secret = objects.get("", "secrets", claim(NAMESPACE), claim(SECRET));
     secret.is_some_and(|s| {
-        has_token(&s, token) && !object::text(&s, &["metadata", "labels", INVALID_SINCE]).is_empty()
+        has_token(&s, token)
+            && !object::text(
+                &s,
+                &["metadata", "labels", LEGACY_TOKEN_INVALID_SINCE_LABEL],
+            )
+            .is_empty()
     })
 }
 
@@ -117,10 +123,14 @@ pub(super) async fn record_use(
         .get("", "secrets", namespace, name)
         .unwrap_or_default();
     // A master whose clock is ahead may have recorded tomorrow.
-    if object::text(&secret, &["metadata", "labels", LAST_USED]) >= today.as_str() {
+    if object::text(
+        &secret,
+        &["metadata", "labels", LEGACY_TOKEN_LAST_USED_LABEL],
+    ) >= today.as_str()
+    {
         return;
     }
-    let patch = json!({"metadata": {"uid": object::uid(&secret), "labels": {LAST_USED: today}}});
+    let patch = json!({"metadata": {"uid": object::uid(&secret), "labels": {LEGACY_TOKEN_LAST_USED_LABEL: today}}});
     if let Err(e) = secrets.patch_secret(namespace, name, &patch).await {
         tracing::warn!(namespace, name, error = %e, "cannot record the use of a token in its Secret");
     }

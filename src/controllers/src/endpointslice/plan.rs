@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use kontiki_api::well_known::{HEADLESS_SERVICE_LABEL, SERVICE_NAME_LABEL, ZONE_LABEL};
 use serde_json::Value;
 
 use super::topology;
-use crate::managed_endpointslices::{MANAGED_BY, SERVICE_NAME};
+use crate::managed_endpointslices::MANAGED_BY;
 use crate::views::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, HintTarget, NodeView,
     Pod, Service, ServicePort, TargetRef,
@@ -17,9 +18,6 @@ use crate::views::{
 pub const SLICE_ENDPOINTS_MAX: usize = 100;
 /// The value of the `managed-by` label of the slices of this controller.
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
-/// The label of the slices and Endpoints of a headless Service.
-pub const HEADLESS: &str = "service.kubernetes.io/headless";
-const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The address family and ports, which all endpoints of a slice share.
 type Group = (String, Vec<EndpointPort>);
@@ -183,11 +181,11 @@ fn plan_group(
 /// The labels of a Service's slices: the Service's labels, the Service's name and the managing controller.
 pub fn labels(service: &Service) -> BTreeMap<String, String> {
     let mut out = service.metadata.labels.clone();
-    out.remove(HEADLESS);
+    out.remove(HEADLESS_SERVICE_LABEL);
     if service.is_headless() {
-        out.insert(HEADLESS.into(), String::new());
+        out.insert(HEADLESS_SERVICE_LABEL.into(), String::new());
     }
-    out.insert(SERVICE_NAME.into(), service.metadata.name.clone());
+    out.insert(SERVICE_NAME_LABEL.into(), service.metadata.name.clone());
     out.insert(MANAGED_BY.into(), MANAGER.into());
     out
 }
@@ -320,7 +318,7 @@ fn hints(service: &Service, node: Option<&String>, zone: Option<&String>) -> Opt
 
 /// The zone of a node, from its labels.
 pub fn zone(node: &NodeView) -> Option<String> {
-    node.metadata.labels.get(ZONE).cloned()
+    node.metadata.labels.get(ZONE_LABEL).cloned()
 }
 
 /// The endpoints of a Service by their ports, for the Endpoints object, and whether each is ready.
@@ -469,7 +467,7 @@ mod tests {
         );
         assert_eq!(
             (
-                s.metadata.labels[SERVICE_NAME].as_str(),
+                s.metadata.labels[SERVICE_NAME_LABEL].as_str(),
                 s.metadata.labels["a"].as_str()
             ),
             ("svc", "b")
@@ -549,7 +547,12 @@ mod tests {
             .map(|s| (s.address_type.as_str(), s.endpoints.len()))
             .collect();
         assert_eq!(shown, [("IPv4", 2), ("IPv6", 1)]);
-        assert!(slices[0].metadata.labels.contains_key(HEADLESS));
+        assert!(
+            slices[0]
+                .metadata
+                .labels
+                .contains_key(HEADLESS_SERVICE_LABEL)
+        );
     }
 
     #[test]

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::object::{list, text};
+use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use serde_json::{Value, json};
 
 use crate::controller_utils::Owner;
-use crate::managed_endpointslices::{MANAGED_BY, SERVICE_NAME};
+use crate::managed_endpointslices::MANAGED_BY;
 use crate::views::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice, Endpoints};
 
 /// The value of the `managed-by` label of mirrored slices.
@@ -223,7 +224,7 @@ fn is_current(endpoints: &Endpoints, slice: &SliceContent, old: &EndpointSlice) 
 
 fn labels(endpoints: &Endpoints) -> BTreeMap<String, String> {
     let mut out = endpoints.metadata.labels.clone();
-    out.insert(SERVICE_NAME.into(), endpoints.metadata.name.clone());
+    out.insert(SERVICE_NAME_LABEL.into(), endpoints.metadata.name.clone());
     out.insert(MANAGED_BY.into(), MANAGER.into());
     out
 }

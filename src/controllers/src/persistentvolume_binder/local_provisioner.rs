@@ -2,6 +2,7 @@
 
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
+use kontiki_api::well_known::HOSTNAME_LABEL;
 use kontiki_reconcile::CallError;
 use kontiki_reconcile::volumes::SELECTED_NODE;
 use serde_json::json;
@@ -9,9 +10,6 @@ use serde_json::json;
 use super::{NORMAL, PROVISIONED_BY, VolumeBinder, WARNING};
 use crate::local_volume_requests::VOLUME_NODE;
 use crate::views::{PersistentVolumeClaim, StorageClass};
-
-/// The label that the volume's node affinity refers to.
-const HOSTNAME: &str = "kubernetes.io/hostname";
 
 impl VolumeBinder {
     /// Whether a claim has a data source that is not usable yet.
@@ -82,7 +80,7 @@ impl VolumeBinder {
         let node_object = self.nodes.get("", node);
         let directory = node_object.as_ref().and_then(|n| {
             let directory = n.metadata.annotations.get(local_volumes::DIRECTORY)?;
-            Some((directory, n.metadata.labels.get(HOSTNAME)?))
+            Some((directory, n.metadata.labels.get(HOSTNAME_LABEL)?))
         });
         let Some((directory, hostname)) = directory else {
             report_failure(&format!(
@@ -109,7 +107,7 @@ impl VolumeBinder {
                 "persistentVolumeReclaimPolicy": class.reclaim_policy.as_deref().unwrap_or("Delete"),
                 "local": {"path": format!("{directory}/{name}")},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [
-                    {"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [hostname]}]},
+                    {"matchExpressions": [{"key": HOSTNAME_LABEL, "operator": "In", "values": [hostname]}]},
                 ]}},
                 "claimRef": {
                     "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": m.namespace, "name": m.name, "uid": m.uid,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
 use kontiki_api::{ObjectMeta, local_volumes};
 use kontiki_reconcile::volumes::volumes_for;
 
@@ -22,14 +23,13 @@ pub(super) fn default_class(
     claim: &PersistentVolumeClaim,
     classes: &[Arc<StorageClass>],
 ) -> Option<String> {
-    const IS_DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
     if claim.has_class() {
         return None;
     }
     let all = classes.iter().rev().map(|c| &c.metadata);
     let defaults = all.filter(|m| {
         m.annotations
-            .get(IS_DEFAULT_CLASS)
+            .get(DEFAULT_STORAGE_CLASS_ANNOTATION)
             .is_some_and(|v| v == "true")
     });
     let newest = defaults.max_by_key(|m| (m.name != local_volumes::CLASS, &m.creation_timestamp));

@@ -8,6 +8,7 @@ use kontiki_api::claim_volume::ClaimVolume;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::taints::Toleration;
+use kontiki_api::well_known::POD_DELETION_COST_ANNOTATION;
 use kontiki_reconcile::devices::{ExtendedResourceClaimStatus, PodResourceClaim};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -17,9 +18,6 @@ use super::job::{
     COMPLETION_INDEX, INDEX_FAILURE_COUNT, INDEX_IGNORED_FAILURE_COUNT, JobPod, PodConditionStatus,
     TRACKING_FINALIZER,
 };
-
-/// The annotation that influences which pods are deleted first when a ReplicaSet is scaled down.
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// A Pod.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -312,7 +310,7 @@ impl From<RawPod> for Pod {
         let usage_hash = usage_hash(&spec, &status);
         let deletion_cost = metadata
             .annotations
-            .get(DELETION_COST)
+            .get(POD_DELETION_COST_ANNOTATION)
             .and_then(|c| c.parse().ok())
             .unwrap_or(0);
         // Annotations can be large, and the few that are needed have been read.

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
+use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_base::Tasks;
 use kontiki_base::testing::reserve_tcp_port;
 use kontiki_gateway::gateway_api::{gateway_classes, gateways, route_resource};
-use kontiki_gateway::ingress::class::CONTROLLER;
 use kontiki_gateway::views::gateway_api::RouteKind;
 use kontiki_gateway::{Gateway, GatewayOptions, GatewayProxy};
 use kontiki_reconcile::fake::FakeApi;
@@ -84,11 +84,11 @@ fn cluster(kind: Kind, port: u16, backend: SocketAddr) -> FakeApi {
     let class = |spec| json!({"metadata": {"name": "kontiki"}, "spec": spec});
     api.put(
         resource("networking.k8s.io", "ingressclasses"),
-        class(json!({"controller": CONTROLLER})),
+        class(json!({"controller": GATEWAY_CONTROLLER_NAME})),
     );
     api.put(
         gateway_classes(),
-        class(json!({"controllerName": CONTROLLER})),
+        class(json!({"controllerName": GATEWAY_CONTROLLER_NAME})),
     );
     if let Kind::HttpRoute = kind {
         let listeners = json!([{"name": "http", "protocol": "HTTP", "port": port}]);

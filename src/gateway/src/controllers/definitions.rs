@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_base::Tasks;
 use kontiki_reconcile::{Api, Client};
 use serde_json::json;
@@ -9,7 +10,6 @@ use serde_json::json;
 use super::COMPONENT;
 use crate::gateway_api::definitions::DEFINITIONS;
 use crate::gateway_api::{CLASS, GROUP, gateway_classes};
-use crate::ingress::class::CONTROLLER;
 
 /// Creates the missing objects, with retries until the task group stops.
 pub(super) fn start(api: &Arc<dyn Api>, tasks: &Tasks) {
@@ -17,7 +17,7 @@ pub(super) fn start(api: &Arc<dyn Api>, tasks: &Tasks) {
         "apiVersion": format!("{GROUP}/v1"),
         "kind": "GatewayClass",
         "metadata": {"name": CLASS},
-        "spec": {"controllerName": CONTROLLER, "description": "The gateway of the cluster's nodes"},
+        "spec": {"controllerName": GATEWAY_CONTROLLER_NAME, "description": "The gateway of the cluster's nodes"},
     });
     let client = Client::new(api.clone(), COMPONENT);
     DEFINITIONS.install(client, (gateway_classes(), class), tasks);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::object::text;
+use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_base::{Clock, Tasks};
 use kontiki_reconcile::{
     Action, Api, CallError, Client, Event, Informer, PatchKind, Reconciler, Selection, WorkQueue,
@@ -14,7 +15,6 @@ use serde_json::{Value, json};
 use super::COMPONENT;
 use crate::gateway_api::condition::Condition;
 use crate::gateway_api::gateway_classes;
-use crate::ingress::class::CONTROLLER;
 use crate::views::gateway_api::GatewayClassView;
 
 struct ClassController {
@@ -50,7 +50,8 @@ impl Reconciler<String> for ClassController {
 
     async fn reconcile(&self, name: &String) -> Result<Action, CallError> {
         let class = self.classes.get("", name);
-        let Some(class) = class.filter(|c| c.spec.controller_name == CONTROLLER) else {
+        let Some(class) = class.filter(|c| c.spec.controller_name == GATEWAY_CONTROLLER_NAME)
+        else {
             return Ok(Action::AwaitChange);
         };
         let meta = &class.metadata;

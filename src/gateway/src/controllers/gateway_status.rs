@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::{Clock, chain};
 use kontiki_reconcile::{Client, Informer, PatchKind};
@@ -15,7 +16,6 @@ use crate::gateway_api::condition::{Condition, write_all};
 use crate::gateway_api::listeners::Listener;
 use crate::gateway_api::routes::RoutePlan;
 use crate::gateway_api::{self, GROUP, backend_tls, backend_tls_policies, gateways};
-use crate::ingress::class::CONTROLLER;
 use crate::node::NodeView;
 use crate::objects::Objects;
 use crate::plan::GatewayPlan;
@@ -132,7 +132,7 @@ fn policy_status(
     }
     let current = policy.status.get("ancestors").and_then(Value::as_array);
     let current = current.map(Vec::as_slice).unwrap_or_default();
-    let is_own = |a: &&Value| a["controllerName"] == CONTROLLER;
+    let is_own = |a: &&Value| a["controllerName"] == GATEWAY_CONTROLLER_NAME;
     let others = current.iter().filter(|a| !is_own(a)).cloned();
     let own_entries = gateways.into_iter().map(|gateway| {
         let (namespace, name) = (&gateway.namespace, &gateway.name);
@@ -142,7 +142,7 @@ fn policy_status(
         let old = old.find(|a| a["ancestorRef"] == ancestor);
         let old = old.map(conditions_of).unwrap_or_default();
         let conditions = write_all(&conditions, old, policy.metadata.generation, now);
-        json!({"ancestorRef": ancestor, "controllerName": CONTROLLER, "conditions": conditions})
+        json!({"ancestorRef": ancestor, "controllerName": GATEWAY_CONTROLLER_NAME, "conditions": conditions})
     });
     json!({"ancestors": others.chain(own_entries).take(ANCESTORS_MAX).collect::<Vec<_>>()})
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::Resource;
+use kontiki_api::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME};
 use kontiki_base::Tasks;
 use kontiki_reconcile::{
     Action, Api, CallError, Client, Informer, PatchKind, Reconciler, Selection, WorkQueue, run,
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::COMPONENT;
 use crate::cluster::ingress_classes;
-use crate::ingress::class::{CLASS, CONTROLLER, DEFAULT_CLASS_ANNOTATION, is_default};
+use crate::ingress::class::{CLASS, is_default};
 use crate::views::IngressClassView;
 
 struct ClassController {
@@ -56,24 +57,27 @@ fn plan(classes: &[Arc<IngressClassView>], is_served: bool) -> Option<ClassWrite
             return None;
         }
         let is_default = (!must_not_be_default).then_some("true");
-        let annotations = is_default.map(|v| json!({DEFAULT_CLASS_ANNOTATION: v}));
+        let annotations = is_default.map(|v| json!({DEFAULT_INGRESS_CLASS_ANNOTATION: v}));
         return Some(ClassWrite::Create(json!({
             "apiVersion": "networking.k8s.io/v1",
             "kind": "IngressClass",
             "metadata": {"name": CLASS, "annotations": annotations},
-            "spec": {"controller": CONTROLLER},
+            "spec": {"controller": GATEWAY_CONTROLLER_NAME},
         })));
     };
-    if own_class.spec.controller != CONTROLLER {
+    if own_class.spec.controller != GATEWAY_CONTROLLER_NAME {
         return None;
     }
-    let current = own_class.metadata.annotations.get(DEFAULT_CLASS_ANNOTATION);
+    let current = own_class
+        .metadata
+        .annotations
+        .get(DEFAULT_INGRESS_CLASS_ANNOTATION);
     let wanted = match (current.map(String::as_str), must_not_be_default) {
         (Some("true"), true) => None,
         (None, false) => Some("true"),
         _ => return None,
     };
-    let annotations = json!({DEFAULT_CLASS_ANNOTATION: wanted});
+    let annotations = json!({DEFAULT_INGRESS_CLASS_ANNOTATION: wanted});
     let metadata =
         json!({"resourceVersion": own_class.metadata.resource_version, "annotations": annotations});
     Some(ClassWrite::Patch(json!({"metadata": metadata})))
@@ -108,7 +112,7 @@ mod tests {
     use super::*;
 
     fn class(name: &str, controller: &str, default: Option<&str>) -> Arc<IngressClassView> {
-        let annotations = default.map(|v| json!({DEFAULT_CLASS_ANNOTATION: v}));
+        let annotations = default.map(|v| json!({DEFAULT_INGRESS_CLASS_ANNOTATION: v}));
         let metadata = json!({"name": name, "annotations": annotations});
         let class = json!({"metadata": metadata, "spec": {"controller": controller}});
         Arc::new(serde_json::from_value(class).expect("a class"))
@@ -116,20 +120,20 @@ mod tests {
 
     #[test]
     fn the_class_is_the_default_unless_another_one_is() {
-        let own = |default| class(CLASS, CONTROLLER, default);
+        let own = |default| class(CLASS, GATEWAY_CONTROLLER_NAME, default);
         let other = |default| class("nginx", "k8s.io/ingress-nginx", default);
         let written = |classes: &[Arc<IngressClassView>]| match plan(classes, true) {
             None => "nothing".to_owned(),
             Some(ClassWrite::Create(o)) => {
                 format!(
                     "create {}",
-                    o["metadata"]["annotations"][DEFAULT_CLASS_ANNOTATION]
+                    o["metadata"]["annotations"][DEFAULT_INGRESS_CLASS_ANNOTATION]
                 )
             }
             Some(ClassWrite::Patch(o)) => {
                 format!(
                     "patch {}",
-                    o["metadata"]["annotations"][DEFAULT_CLASS_ANNOTATION]
+                    o["metadata"]["annotations"][DEFAULT_INGRESS_CLASS_ANNOTATION]
                 )
             }
         };

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kontiki_api::labels::Selector;
+use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 
 use super::condition::Condition;
 use super::{GROUP, may_refer};
 use crate::certificates::NamedCertificate;
 use crate::config::{ListenerProtocol, TlsCertificate};
-use crate::ingress::class::CONTROLLER;
 use crate::objects::Objects;
 use crate::views::gateway_api::{GatewayView, ListenerView, Reference, RouteKind};
 use crate::views::{ObjectName, ReferencedObjectState};
@@ -125,7 +125,7 @@ impl Listeners {
         let classes = objects.gateway_classes();
         let served_classes = classes
             .iter()
-            .filter(|c| c.spec.controller_name == CONTROLLER);
+            .filter(|c| c.spec.controller_name == GATEWAY_CONTROLLER_NAME);
         let served_classes: BTreeSet<&str> =
             served_classes.map(|c| c.metadata.name.as_str()).collect();
         let mut gateways = objects.gateways();

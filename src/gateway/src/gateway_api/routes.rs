@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use kontiki_api::object::text;
+use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -13,7 +14,6 @@ use super::rules::Rules;
 use super::{GROUP, intersection};
 use crate::backends::BackendRef;
 use crate::config::WeightedBackend;
-use crate::ingress::class::CONTROLLER;
 use crate::objects::Objects;
 use crate::precedence::RankedRoute;
 use crate::views::ObjectName;
@@ -177,7 +177,7 @@ impl RoutePlan {
     /// Returns `status.parents`: the current entries of other controllers, followed by this controller's entries.
     pub fn status(&self, view: &RouteView, now: Timestamp) -> Vec<Value> {
         let current = &view.status.parents;
-        let is_own = |p: &&Value| text(p, &["controllerName"]) == CONTROLLER;
+        let is_own = |p: &&Value| text(p, &["controllerName"]) == GATEWAY_CONTROLLER_NAME;
         let others = current.iter().filter(|p| !is_own(p)).cloned();
         let own_entries = self.parents.iter().map(|parent| {
             let old = current.iter().filter(is_own);
@@ -186,7 +186,7 @@ impl RoutePlan {
             let old = old.map(Vec::as_slice).unwrap_or_default();
             json!({
                 "parentRef": parent.parent,
-                "controllerName": CONTROLLER,
+                "controllerName": GATEWAY_CONTROLLER_NAME,
                 "conditions": write_all(&parent.conditions, old, view.metadata.generation, now),
             })
         });

@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::views::{CLASS_ANNOTATION, IngressClassView, IngressView};
+use crate::views::{IngressClassView, IngressView};
+use kontiki_api::well_known::{
+    DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME, INGRESS_CLASS_ANNOTATION,
+};
 
 /// The name of the IngressClass that clusters have from the start.
 pub const CLASS: &str = "kontiki";
-/// The controller of IngressClasses and GatewayClasses that the gateway serves.
-pub const CONTROLLER: &str = "kontiki.dev/gateway";
-/// The annotation that marks the default IngressClass.
-pub const DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 
 /// The IngressClasses that this gateway serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +20,9 @@ pub struct ServedClasses {
 impl ServedClasses {
     /// Selects the classes that this gateway serves.
     pub fn of(classes: &[Arc<IngressClassView>]) -> ServedClasses {
-        let served = classes.iter().filter(|c| c.spec.controller == CONTROLLER);
+        let served = classes
+            .iter()
+            .filter(|c| c.spec.controller == GATEWAY_CONTROLLER_NAME);
         ServedClasses {
             names: served.clone().map(|c| c.metadata.name.clone()).collect(),
             has_default: served.clone().any(|c| is_default(c)),
@@ -31,7 +32,7 @@ impl ServedClasses {
     /// Whether the gateway serves an Ingress, according to its `ingressClassName`, else its deprecated class annotation, else the default
     /// class.
     pub fn includes(&self, ingress: &IngressView) -> bool {
-        let annotation = ingress.metadata.annotations.get(CLASS_ANNOTATION);
+        let annotation = ingress.metadata.annotations.get(INGRESS_CLASS_ANNOTATION);
         let class = ingress.spec.ingress_class_name.as_ref().or(annotation);
         let class = class.filter(|c| !c.is_empty());
         class.map_or(self.has_default, |c| self.names.contains(c))
@@ -40,6 +41,9 @@ impl ServedClasses {
 
 /// Whether this class is the default for Ingresses without a class.
 pub fn is_default(class: &IngressClassView) -> bool {
-    let annotation = class.metadata.annotations.get(DEFAULT_CLASS_ANNOTATION);
+    let annotation = class
+        .metadata
+        .annotations
+        .get(DEFAULT_INGRESS_CLASS_ANNOTATION);
     annotation.is_some_and(|v| v == "true")
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_pki::ca::{Ca, Profile};
 use kontiki_reconcile::View;
 use regex::Regex;
@@ -30,7 +31,7 @@ impl FakeObjects {
     pub(crate) fn new(objects: impl IntoIterator<Item = (&'static str, Value)>) -> FakeObjects {
         let mut out = FakeObjects::default();
         let annotations = json!({"ingressclass.kubernetes.io/is-default-class": "true"});
-        let spec = json!({"controller": ingress::class::CONTROLLER});
+        let spec = json!({"controller": GATEWAY_CONTROLLER_NAME});
         let class =
             json!({"metadata": {"name": "kontiki", "annotations": annotations}, "spec": spec});
         out.put("IngressClass", class);

@@ -1,6 +1,7 @@
 //! Unit tests of the plan for Gateway API objects: route matching, attachment to listeners, ReferenceGrants, certificates and TLS policies.
 
 use kontiki_api::object::text;
+use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use serde_json::{Value, json};
 
 use super::fake::{FakeObjects, certificate, now, outcome, service};
@@ -11,7 +12,7 @@ const OTHER: &str = "other";
 
 /// A GatewayClass that this gateway serves, and a Gateway with these listeners.
 pub(super) fn gateway(listeners: &Value) -> [(&'static str, Value); 2] {
-    let class = json!({"metadata": {"name": "kontiki"}, "spec": {"controllerName": ingress::class::CONTROLLER}});
+    let class = json!({"metadata": {"name": "kontiki"}, "spec": {"controllerName": GATEWAY_CONTROLLER_NAME}});
     let spec = json!({"gatewayClassName": "kontiki", "listeners": listeners});
     let metadata = json!({"name": "gw", "creationTimestamp": "2026-01-01T00:00:00Z"});
     [

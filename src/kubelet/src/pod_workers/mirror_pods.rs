@@ -8,13 +8,14 @@ use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::map_mut;
+use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_reconcile::client::DeleteOptions;
 use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::PodWorkers;
-use crate::pod::{Condition, MIRROR_ANNOTATION, Pod, PodStatus};
+use crate::pod::{Condition, Pod, PodStatus};
 use crate::static_pods::{PodKey, StaticPod};
 
 /// The number of mirror pods that are reconciled concurrently.
@@ -42,7 +43,7 @@ fn next_step(uid: Option<&str>, mirror: Option<&Pod>) -> MirrorStep {
     let metadata = &mirror.metadata;
     let mirrored_uid = metadata
         .annotations
-        .get(MIRROR_ANNOTATION)
+        .get(MIRROR_POD_ANNOTATION)
         .map(String::as_str);
     if uid.is_some() && mirrored_uid == uid && !metadata.is_deleting() {
         MirrorStep::ShowStatus
@@ -98,7 +99,7 @@ impl MirrorPods {
         metadata.remove("uid");
         metadata.insert("ownerReferences".into(), json!([owner]));
         let annotations = map_mut(&mut object, &["metadata", "annotations"]);
-        annotations.insert(MIRROR_ANNOTATION.into(), pod.uid().into());
+        annotations.insert(MIRROR_POD_ANNOTATION.into(), pod.uid().into());
         let namespace = &pod.pod.metadata.namespace;
         let created = inner
             .client

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use kontiki_api::well_known::HEADLESS_SERVICE_LABEL;
 use kontiki_base::HasIpFamily;
 
 use super::{Endpoint, NodeTopology, Protocol, Target};
-use crate::views::{EndpointSliceView, EndpointView, HEADLESS_LABEL, ServicePortView};
+use crate::views::{EndpointSliceView, EndpointView, ServicePortView};
 
 /// The maximum number of endpoints per port; upstream supports 250. Further endpoints, in address order, are ignored.
 const ENDPOINTS_MAX: usize = 10_000;
@@ -111,7 +112,7 @@ fn candidates(
     let mut found: BTreeMap<(IpAddr, u16), Candidate> = BTreeMap::new();
     let relevant = slices.iter().filter(|s| {
         s.address_type == node.service_cidr.family().name()
-            && !s.metadata.labels.contains_key(HEADLESS_LABEL)
+            && !s.metadata.labels.contains_key(HEADLESS_SERVICE_LABEL)
     });
     for slice in relevant {
         let numbers = slice.ports.iter().filter(|p| {

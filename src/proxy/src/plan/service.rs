@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use kontiki_api::annotations::{ANNOUNCED_BY, LOAD_BALANCER_CLASS};
+use kontiki_api::well_known::{ANNOUNCED_BY, LOAD_BALANCER_CLASS};
 use kontiki_base::{HasIpFamily, IpFamily};
 
 use super::endpoints::CategorizedEndpoints;

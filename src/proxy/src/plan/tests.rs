@@ -375,7 +375,7 @@ proptest! {
 fn excluded_nodes_and_services_of_other_load_balancers_are_not_announced() {
     let is_announced = |class: Option<&str>, is_excluded: bool| {
         let balancer = json!({
-            "metadata": {"name": "s", "namespace": "default", "annotations": {kontiki_api::annotations::ANNOUNCED_BY: "n2"}},
+            "metadata": {"name": "s", "namespace": "default", "annotations": {kontiki_api::well_known::ANNOUNCED_BY: "n2"}},
             "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.20", "loadBalancerClass": class, "ports": [{"port": 80}]},
             "status": {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}},
         });

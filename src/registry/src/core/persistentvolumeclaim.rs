@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use kontiki_api::Quantity;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, list, map_mut, name, text};
+use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
 use serde_json::{Value, json};
 
 use crate::claim_spec::{data_source, validate_claim_spec};
@@ -57,10 +58,14 @@ pub(crate) fn default_claim(claim: &mut Value) {
 
 /// The warning for claims and volumes that set their StorageClass by the deprecated annotation.
 pub(super) fn class_annotation_warning(object: &Value) -> Option<String> {
-    const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
-    get(object, &["metadata", "annotations", CLASS])?;
+    get(
+        object,
+        &["metadata", "annotations", STORAGE_CLASS_ANNOTATION],
+    )?;
     let why = "deprecated since v1.8; use \"storageClassName\" attribute instead";
-    Some(format!("metadata.annotations[{CLASS}]: {why}"))
+    Some(format!(
+        "metadata.annotations[{STORAGE_CLASS_ANNOTATION}]: {why}"
+    ))
 }
 
 impl Strategy for PersistentVolumeClaim {

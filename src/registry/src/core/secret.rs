@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{is_true, map_mut, text};
+use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
 use serde_json::{Map, Value};
 
 use super::configmap::{DATA_BYTES_MAX, decoded_bytes};
@@ -29,9 +30,6 @@ static COLUMNS: [Column; 4] = [
     ),
     AGE,
 ];
-
-/// The annotation with the ServiceAccount of a token secret.
-const SERVICE_ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 
 impl Strategy for Secret {
     fn options(&self) -> KindOptions {
@@ -144,11 +142,15 @@ fn validate_type(errors: &mut Errors, object: &Value, data: Option<&Map<String, 
             );
         }
         "kubernetes.io/service-account-token"
-            if text(object, &["metadata", "annotations", SERVICE_ACCOUNT_NAME]).is_empty() =>
+            if text(
+                object,
+                &["metadata", "annotations", SERVICE_ACCOUNT_NAME_ANNOTATION],
+            )
+            .is_empty() =>
         {
             let at = Path::new("metadata")
                 .child("annotations")
-                .key(SERVICE_ACCOUNT_NAME);
+                .key(SERVICE_ACCOUNT_NAME_ANNOTATION);
             errors.push(Error::required(&at, ""));
         }
         _ => {}

@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
 use kontiki_api::object::{get, int, list, map_mut, name, text};
+use kontiki_api::well_known::INGRESS_CLASS_ANNOTATION;
 use serde_json::{Value, json};
 
 use crate::fields::{get_field, restore};
@@ -31,8 +32,6 @@ static COLUMNS: [Column; 6] = [
     AGE,
 ];
 
-/// The deprecated annotation with the ingress class.
-const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const PATH_TYPES: [&str; 3] = ["Exact", "ImplementationSpecific", "Prefix"];
 /// The number of hosts in a table row.
 const HOSTS_SHOWN_MAX: usize = 3;
@@ -53,10 +52,12 @@ impl Strategy for Ingress {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = validate_spec(object);
-        if let Some(annotation) = get(object, &["metadata", "annotations", CLASS_ANNOTATION])
-            && get(object, &["spec", "ingressClassName"]).is_some_and(|class| class != annotation)
+        if let Some(annotation) = get(
+            object,
+            &["metadata", "annotations", INGRESS_CLASS_ANNOTATION],
+        ) && get(object, &["spec", "ingressClassName"]).is_some_and(|class| class != annotation)
         {
-            let at = Path::new("annotations").child(CLASS_ANNOTATION);
+            let at = Path::new("annotations").child(INGRESS_CLASS_ANNOTATION);
             let why = "must match `ingressClassName` when both are specified";
             errors.push(Error::invalid(&at, annotation.clone(), why));
         }
@@ -88,13 +89,14 @@ impl Strategy for Ingress {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        let has_annotation = get(new, &["metadata", "annotations", CLASS_ANNOTATION]).is_some();
+        let has_annotation =
+            get(new, &["metadata", "annotations", INGRESS_CLASS_ANNOTATION]).is_some();
         let has_class = get(new, &["spec", "ingressClassName"]).is_some();
         if old.is_some() || has_class || !has_annotation {
             return Vec::new();
         }
         vec![format!(
-            "annotation {CLASS_ANNOTATION:?} is deprecated, please use 'spec.ingressClassName' instead"
+            "annotation {INGRESS_CLASS_ANNOTATION:?} is deprecated, please use 'spec.ingressClassName' instead"
         )]
     }
 
@@ -104,7 +106,10 @@ impl Strategy for Ingress {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let class = match text(object, &["spec", "ingressClassName"]) {
-            "" => text(object, &["metadata", "annotations", CLASS_ANNOTATION]),
+            "" => text(
+                object,
+                &["metadata", "annotations", INGRESS_CLASS_ANNOTATION],
+            ),
             c => c,
         };
         let addresses = list(object, &["status", "loadBalancer", "ingress"])

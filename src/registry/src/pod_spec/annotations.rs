@@ -2,15 +2,13 @@
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, list, text};
+use kontiki_api::well_known::{
+    APP_ARMOR_ANNOTATION_PREFIX, CONTAINER_SECCOMP_ANNOTATION_PREFIX, MIRROR_POD_ANNOTATION,
+    POD_DELETION_COST_ANNOTATION, POD_SECCOMP_ANNOTATION,
+};
 use serde_json::{Map, Value};
 
 use crate::validation::{Errors, validate_local_descending_path};
-
-const MIRROR: &str = "kubernetes.io/config.mirror";
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
-const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
-const SECCOMP_OF_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
-const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 fn annotations(pod: &Value) -> impl Iterator<Item = (&String, &str)> {
     let all = get(pod, &["metadata", "annotations"]).and_then(Value::as_object);
@@ -22,14 +20,16 @@ fn annotations(pod: &Value) -> impl Iterator<Item = (&String, &str)> {
 pub(crate) fn validate_annotations(errors: &mut Errors, at: &Path, pod: &Value) {
     for (key, value) in annotations(pod) {
         let path = at.key(key);
-        if key == MIRROR && text(pod, &["spec", "nodeName"]).is_empty() {
+        if key == MIRROR_POD_ANNOTATION && text(pod, &["spec", "nodeName"]).is_empty() {
             let why = "must set spec.nodeName if mirror pod annotation is set";
             errors.push(Error::invalid(&path, value, why));
-        } else if key == DELETION_COST && !is_cost(value) {
+        } else if key == POD_DELETION_COST_ANNOTATION && !is_cost(value) {
             errors.push(Error::invalid(&path, value, "must be a 32bit integer"));
-        } else if key == SECCOMP_OF_POD || key.starts_with(SECCOMP_OF_CONTAINER) {
+        } else if key == POD_SECCOMP_ANNOTATION
+            || key.starts_with(CONTAINER_SECCOMP_ANNOTATION_PREFIX)
+        {
             validate_seccomp(errors, &at.child(key), value);
-        } else if let Some(container) = key.strip_prefix(APP_ARMOR) {
+        } else if let Some(container) = key.strip_prefix(APP_ARMOR_ANNOTATION_PREFIX) {
             let kinds = ["containers", "initContainers", "ephemeralContainers"].iter();
             let mut containers = kinds.flat_map(|kind| list(pod, &["spec", kind]));
             if !containers.any(|c| text(c, &["name"]) == container) {
@@ -61,8 +61,8 @@ fn validate_seccomp(errors: &mut Errors, at: &Path, value: &str) {
 pub(crate) fn validate_annotation_changes(errors: &mut Errors, new: &Value, old: &Value) {
     let at = Path::new("metadata").child("annotations");
     let protected_kind = |key: &str| match key {
-        MIRROR => Some("mirror pod annotation"),
-        key if key.starts_with(APP_ARMOR) => Some("AppArmor annotations"),
+        MIRROR_POD_ANNOTATION => Some("mirror pod annotation"),
+        key if key.starts_with(APP_ARMOR_ANNOTATION_PREFIX) => Some("AppArmor annotations"),
         _ => None,
     };
     let annotation_of =
@@ -94,12 +94,12 @@ mod tests {
     #[test]
     fn annotations_with_a_meaning_are_validated() {
         for (key, value, is_valid) in [
-            (MIRROR, "x", false),
-            (DELETION_COST, "-5", true),
-            (DELETION_COST, "+5", false),
-            (SECCOMP_OF_POD, "unconfined", true),
-            (SECCOMP_OF_POD, "x", false),
-            (SECCOMP_OF_POD, "localhost/../x", false),
+            (MIRROR_POD_ANNOTATION, "x", false),
+            (POD_DELETION_COST_ANNOTATION, "-5", true),
+            (POD_DELETION_COST_ANNOTATION, "+5", false),
+            (POD_SECCOMP_ANNOTATION, "unconfined", true),
+            (POD_SECCOMP_ANNOTATION, "x", false),
+            (POD_SECCOMP_ANNOTATION, "localhost/../x", false),
             (
                 "container.apparmor.security.beta.kubernetes.io/c",
                 "localhost/x",
@@ -130,7 +130,7 @@ mod tests {
             let all = errors.iter().map(|e| e.detail.clone());
             all.collect::<Vec<String>>()
         };
-        let (mirror, plain) = (pod(MIRROR, "x"), pod("a", "b"));
+        let (mirror, plain) = (pod(MIRROR_POD_ANNOTATION, "x"), pod("a", "b"));
         assert_eq!(
             update_errors(&mirror, &plain),
             ["may not add mirror pod annotation"]
@@ -139,7 +139,10 @@ mod tests {
             update_errors(&plain, &mirror),
             ["may not remove or update mirror pod annotation"]
         );
-        assert_eq!(update_errors(&pod(MIRROR, "y"), &mirror).len(), 1);
+        assert_eq!(
+            update_errors(&pod(MIRROR_POD_ANNOTATION, "y"), &mirror).len(),
+            1
+        );
         assert!(update_errors(&plain, &pod("c", "d")).is_empty());
     }
 }

@@ -4,6 +4,7 @@ use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
 use kontiki_api::object::{is_true, text};
+use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
 use serde_json::Value;
 
 use crate::fields::default_value;
@@ -34,8 +35,6 @@ static COLUMNS: [Column; 6] = [
     AGE,
 ];
 
-/// The annotation of the default class.
-const DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 const POLICIES: [&str; 2] = ["Delete", "Retain"];
 const MODES: [&str; 2] = ["Immediate", "WaitForFirstConsumer"];
 
@@ -98,7 +97,11 @@ impl Strategy for StorageClass {
         let [provisioner, policy, mode] = cells;
         let expands = is_true(object, &["allowVolumeExpansion"]).into();
         let mut row = row_with_name_and_age(object, now, [provisioner, policy, mode, expands]);
-        if text(object, &["metadata", "annotations", DEFAULT]) == "true" {
+        if text(
+            object,
+            &["metadata", "annotations", DEFAULT_STORAGE_CLASS_ANNOTATION],
+        ) == "true"
+        {
             row[0] = format!("{} (default)", kontiki_api::object::name(object)).into();
         }
         row
@@ -125,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_row_marks_the_default_class() {
-        let o = json!({"metadata": {"name": "a", "annotations": {DEFAULT: "true"}}});
+        let o = json!({"metadata": {"name": "a", "annotations": {DEFAULT_STORAGE_CLASS_ANNOTATION: "true"}}});
         assert_eq!(
             StorageClass.row(&o, Timestamp::UNIX_EPOCH)[0],
             "a (default)"

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use kontiki_api::ObjectMeta;
+use kontiki_api::well_known::{DEVICE_CLASS_RESOURCE_PREFIX, EXTENDED_RESOURCE_CLAIM_ANNOTATION};
 use kontiki_reconcile::devices::{
     CLAIM_FINALIZER, DeviceClass, DeviceRequest, ExactDeviceRequest, RequestMapping, ResourceClaim,
 };
@@ -14,9 +15,6 @@ use crate::extended_request::ExtendedRequest;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
-/// The prefix of the implicit extended resource of each class. The name of the class follows it.
-const CLASS_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
-const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
 /// The limits for the parts of a claim's name, which has at most 63 bytes.
 const POD_NAME_BYTES_MAX: usize = 33;
 const UID_BYTES_MAX: usize = 10;
@@ -98,7 +96,7 @@ impl ExtendedClaim {
             "metadata": {
                 "name": claim_name(pod),
                 "namespace": pod.namespace,
-                "annotations": {ANNOTATION: "true"},
+                "annotations": {EXTENDED_RESOURCE_CLAIM_ANNOTATION: "true"},
                 "finalizers": [CLAIM_FINALIZER],
                 "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": pod.uid, "controller": true}],
             },
@@ -110,7 +108,7 @@ impl ExtendedClaim {
 impl DeviceObjects {
     /// The class that backs an extended resource. Among several classes the newest wins, then the first by name.
     fn class_for(&self, resource: &str) -> Option<&DeviceClass> {
-        if let Some(name) = resource.strip_prefix(CLASS_PREFIX) {
+        if let Some(name) = resource.strip_prefix(DEVICE_CLASS_RESOURCE_PREFIX) {
             return self.class(name);
         }
         let classes = self.classes.values().map(|c| &**c);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
 use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, tolerated};
+use kontiki_api::well_known::HOSTNAME_LABEL;
 
 use super::Profile;
 use super::{Plugin, Rejection, SCORE_MAX, node_affinity};
@@ -20,10 +21,9 @@ use crate::constraints::TopologySpreadConstraint;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
-/// The label with a different value on each node.
-const HOSTNAME: &str = "kubernetes.io/hostname";
 /// Upstream's default constraints: topology key and `maxSkew`.
-const DEFAULT_CONSTRAINTS: [(&str, i64); 2] = [(HOSTNAME, 3), ("topology.kubernetes.io/zone", 5)];
+const DEFAULT_CONSTRAINTS: [(&str, i64); 2] =
+    [(HOSTNAME_LABEL, 3), ("topology.kubernetes.io/zone", 5)];
 /// The controllers whose pods are spread by default.
 const SPREAD_CONTROLLERS: [(&str, &str); 3] = [
     ("v1", "ReplicationController"),
@@ -369,7 +369,7 @@ fn count_for_scores(
     cache: &SchedulerCache,
 ) -> ScoredConstraint {
     let by_node = constraint.count(cache);
-    let is_by_node = constraint.domains.key() == HOSTNAME;
+    let is_by_node = constraint.domains.key() == HOSTNAME_LABEL;
     let (pods, size);
     if is_by_node {
         pods = by_node.by_index();
@@ -461,7 +461,11 @@ mod tests {
     use super::*;
 
     fn zoned(name: &str, zone: &str) -> SchedulerNode {
-        node(name, &json!({"zone": zone, HOSTNAME: name}), &json!({}))
+        node(
+            name,
+            &json!({"zone": zone, HOSTNAME_LABEL: name}),
+            &json!({}),
+        )
     }
 
     fn spread(when: &str, more: &Value) -> Pod {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kontiki_api::local_volumes::{self, SOURCE_NODE};
+use kontiki_api::well_known::NO_PROVISIONER;
 use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 
 use super::{Plugin, Reasons, Rejection};
@@ -12,8 +13,6 @@ use crate::pod::Pod;
 use crate::storage::StorageObjects;
 use crate::volumes::PodPvc;
 
-/// The provisioner of classes whose volumes are created by hand.
-const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 const NODE_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
 const BIND_CONFLICT: &str = "node(s) didn't find available persistent volumes to bind";
 const NO_SPACE: &str = "node(s) did not have enough free storage";

@@ -1,5 +1,6 @@
 //! The plugin `VolumeZone`: a pod whose PersistentVolumes have zone or region labels fits only on nodes in these zones.
 
+use kontiki_api::well_known::ZONE_LABEL;
 use kontiki_reconcile::volumes::PersistentVolume;
 
 use super::{Plugin, Rejection};
@@ -8,13 +9,12 @@ use crate::node::SchedulerNode;
 use crate::pod::Pod;
 use crate::storage::StorageObjects;
 
-const ZONE: &str = "topology.kubernetes.io/zone";
 const REGION: &str = "topology.kubernetes.io/region";
 /// Each topology label, paired with its current name.
 const LABELS: [(&str, &str); 4] = [
-    ("failure-domain.beta.kubernetes.io/zone", ZONE),
+    ("failure-domain.beta.kubernetes.io/zone", ZONE_LABEL),
     ("failure-domain.beta.kubernetes.io/region", REGION),
-    (ZONE, ZONE),
+    (ZONE_LABEL, ZONE_LABEL),
     (REGION, REGION),
 ];
 /// Separates the values if a volume is in several zones.
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn a_pod_runs_in_a_zone_of_its_volume() {
-        let in_zone = |name: &str, zone: &str| node(name, &json!({ZONE: zone}), &json!({}));
+        let in_zone = |name: &str, zone: &str| node(name, &json!({ZONE_LABEL: zone}), &json!({}));
         let nodes = vec![
             node("a", &json!({}), &json!({})),
             in_zone("b", "1"),
@@ -128,7 +128,7 @@ mod tests {
         let volume = json!({"persistentVolumeClaim": {"claimName": "d"}});
         let p = pod("p", &json!({}), &json!({"volumes": [volume]}));
         for (label, value, want) in [
-            (ZONE, "1", [true, true, false, false]),
+            (ZONE_LABEL, "1", [true, true, false, false]),
             (LABELS[0].0, "1__3", [true, true, false, true]),
             ("other", "1", [true; 4]),
         ] {

@@ -176,7 +176,7 @@ fn a_kubelet_updates_the_status_of_its_pods() {
 fn mirror_pods_refer_to_no_objects() {
     let owner =
         json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "u1", "controller": true});
-    let pod = json!({"metadata": {"annotations": {MIRROR_POD: "x"}, "ownerReferences": [owner]}, "spec": {"nodeName": "n1"}});
+    let pod = json!({"metadata": {"annotations": {MIRROR_POD_ANNOTATION: "x"}, "ownerReferences": [owner]}, "spec": {"nodeName": "n1"}});
     assert_eq!(write("pods a/m", Some(&pod), None), Ok(()));
     let without = |path: &str, value: Value, why: &str| {
         let mut pod = pod.clone();

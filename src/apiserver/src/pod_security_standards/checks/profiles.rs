@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 
 use kontiki_api::object::{get, text};
+use kontiki_api::well_known::{
+    APP_ARMOR_ANNOTATION_PREFIX, CONTAINER_SECCOMP_ANNOTATION_PREFIX, POD_SECCOMP_ANNOTATION,
+};
 use serde_json::{Map, Value};
 
 use super::Violation;
@@ -10,10 +13,6 @@ use crate::pod_security_standards::pod::{
     PodParts, Values, describe_violators, named, plural, quoted, security,
 };
 
-/// The prefix of annotations that older clients set instead of the field.
-const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
-const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
-const SECCOMP_OF_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 /// The allowed SELinux types. The last one is allowed since v1.31.
 pub(super) const SELINUX_TYPES: [&str; 4] = [
     "container_t",
@@ -50,7 +49,7 @@ pub(super) fn app_armor(pod: PodParts<'_>) -> Option<Violation> {
     let annotated = annotations(pod)
         .into_iter()
         .flatten()
-        .filter(|(key, _)| key.starts_with(APP_ARMOR));
+        .filter(|(key, _)| key.starts_with(APP_ARMOR_ANNOTATION_PREFIX));
     let annotated =
         annotated.filter_map(|(key, v)| Some((key, v.as_str().filter(|v| !is_allowed(v))?)));
     let annotated: BTreeSet<String> = annotated.map(|(key, v)| format!("{key}={v:?}")).collect();
@@ -110,10 +109,13 @@ pub(super) fn selinux(pod: PodParts<'_>, types: &[&str]) -> Option<Violation> {
 pub(super) fn seccomp_annotations(pod: PodParts<'_>) -> Option<Violation> {
     let is_allowed =
         |v: &str| matches!(v, "runtime/default" | "docker/default") || v.starts_with("localhost/");
-    let containers = pod
-        .containers()
-        .map(|c| format!("{SECCOMP_OF_CONTAINER}{}", text(c, &["name"])));
-    let keys = std::iter::once(SECCOMP_OF_POD.to_owned()).chain(containers);
+    let containers = pod.containers().map(|c| {
+        format!(
+            "{CONTAINER_SECCOMP_ANNOTATION_PREFIX}{}",
+            text(c, &["name"])
+        )
+    });
+    let keys = std::iter::once(POD_SECCOMP_ANNOTATION.to_owned()).chain(containers);
     let forbidden: BTreeSet<String> = keys
         .filter_map(|key| {
             let value = annotations(pod)?.get(&key)?.as_str()?;

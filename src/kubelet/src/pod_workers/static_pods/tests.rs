@@ -4,11 +4,11 @@ use std::fs;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_reconcile::client::DeleteOptions;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
-use crate::pod::MIRROR_ANNOTATION;
 use crate::testing::kubelet::TestKubelet;
 
 /// A kubelet with a manifest directory. Manifests are renamed into it, so that they appear atomically.
@@ -77,7 +77,7 @@ async fn a_mirror_pod_follows_its_static_pod() {
     let api = FakeApi::default();
     api.put(known::nodes(), json!({"metadata": {"name": "node1"}}));
     // A mirror pod whose manifest was removed while the kubelet was down.
-    let annotations = json!({MIRROR_ANNOTATION: "old"});
+    let annotations = json!({MIRROR_POD_ANNOTATION: "old"});
     let old = json!({"name": "old-node1", "namespace": "default", "annotations": annotations});
     api.put(
         known::pods(),

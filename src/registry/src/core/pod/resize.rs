@@ -2,13 +2,12 @@
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, list, text};
+use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use serde_json::{Map, Value};
 
 use crate::pod_spec::validate_pod_spec;
 use crate::validation::Errors;
 
-/// The annotation of mirror pods.
-const MIRROR: &str = "kubernetes.io/config.mirror";
 /// The resources that can be resized.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 const PARTS: [&str; 2] = ["requests", "limits"];
@@ -18,7 +17,7 @@ const ONLY: &str = "only cpu and memory resources are mutable";
 pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     let at = Path::new("spec");
     let root = Path::new("");
-    if !text(old, &["metadata", "annotations", MIRROR]).is_empty() {
+    if !text(old, &["metadata", "annotations", MIRROR_POD_ANNOTATION]).is_empty() {
         return vec![Error::forbidden(&root, "static pods cannot be resized")];
     }
     if text(old, &["spec", "os", "name"]) == "windows" {

@@ -48,7 +48,7 @@ fn the_row_shows_hosts_and_ports() {
 
 #[test]
 fn the_class_annotation_has_to_match_the_field_only_on_creation() {
-    let ingress = |class: &str| json!({"metadata": {"annotations": {CLASS_ANNOTATION: "a"}}, "spec": {"ingressClassName": class, "rules": [{}]}});
+    let ingress = |class: &str| json!({"metadata": {"annotations": {INGRESS_CLASS_ANNOTATION: "a"}}, "spec": {"ingressClassName": class, "rules": [{}]}});
     assert_eq!(Ingress.validate(&cx(), &ingress("a")), []);
     assert_eq!(
         fields(&Ingress.validate(&cx(), &ingress("b"))),

@@ -1,0 +1,76 @@
+//! The keys of annotations and labels, and the class names, that several crates use. Each is defined only here.
+
+/// The annotation of a `LoadBalancer` Service with the name of the node that announces its address.
+pub const ANNOUNCED_BY: &str = "kontiki.dev/announced-by";
+
+/// The `loadBalancerClass` of the built-in load balancer, which also manages Services without a class.
+pub const LOAD_BALANCER_CLASS: &str = "kontiki.dev/load-balancer";
+
+/// The label of a Node that must not receive traffic from outside the cluster.
+pub const EXCLUDE_FROM_LOAD_BALANCERS: &str =
+    "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// The label of a Node with its host name.
+pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+
+/// The label of a Node or a PersistentVolume with its zone.
+pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
+
+/// The annotation that marks a pod as the mirror of a static pod.
+pub const MIRROR_POD_ANNOTATION: &str = "kubernetes.io/config.mirror";
+
+/// The annotation of a pod with an integer; a ReplicaSet deletes pods with lower values first.
+pub const POD_DELETION_COST_ANNOTATION: &str = "controller.kubernetes.io/pod-deletion-cost";
+
+/// The prefix of the deprecated pod annotations with AppArmor profiles. A container's name follows.
+pub const APP_ARMOR_ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+
+/// The prefix of the deprecated pod annotations with seccomp profiles. A container's name follows.
+pub const CONTAINER_SECCOMP_ANNOTATION_PREFIX: &str =
+    "container.seccomp.security.alpha.kubernetes.io/";
+
+/// The deprecated annotation with the seccomp profile of a pod.
+pub const POD_SECCOMP_ANNOTATION: &str = "seccomp.security.alpha.kubernetes.io/pod";
+
+/// The label of an EndpointSlice with the name of its Service.
+pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+
+/// The label that marks the Endpoints and EndpointSlices of a headless Service.
+pub const HEADLESS_SERVICE_LABEL: &str = "service.kubernetes.io/headless";
+
+/// The deprecated annotation with the class of an Ingress.
+pub const INGRESS_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+
+/// The annotation that is `true` on the default IngressClass.
+pub const DEFAULT_INGRESS_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
+
+/// The controller name in the IngressClasses and GatewayClasses of the built-in gateway.
+pub const GATEWAY_CONTROLLER_NAME: &str = "kontiki.dev/gateway";
+
+/// The deprecated form of `spec.storageClassName` of claims and volumes, which takes precedence over the field.
+pub const STORAGE_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+
+/// The annotation that is `true` on the default StorageClass.
+pub const DEFAULT_STORAGE_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
+
+/// The provisioner of a StorageClass whose volumes are not provisioned dynamically.
+pub const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
+
+/// The prefix of the implicit extended resource of a DeviceClass. The name of the class follows.
+pub const DEVICE_CLASS_RESOURCE_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
+
+/// The annotation that marks a ResourceClaim which the scheduler has created for a pod's extended resources.
+pub const EXTENDED_RESOURCE_CLAIM_ANNOTATION: &str =
+    "resource.kubernetes.io/extended-resource-claim";
+
+/// The annotation of a token Secret with the name of its ServiceAccount.
+pub const SERVICE_ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.name";
+
+/// The label of a token Secret with the date on which the token was last used.
+pub const LEGACY_TOKEN_LAST_USED_LABEL: &str = "kubernetes.io/legacy-token-last-used";
+
+/// The label of a token Secret with the date on which the token was invalidated for lack of use.
+pub const LEGACY_TOKEN_INVALID_SINCE_LABEL: &str = "kubernetes.io/legacy-token-invalid-since";
+
+/// The key in a user's `extra` with the name of the node that a ServiceAccount token is bound to.
+pub const NODE_NAME_USER_EXTRA: &str = "authentication.kubernetes.io/node-name";
