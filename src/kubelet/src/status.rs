@@ -291,19 +291,28 @@ fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
     if let Some(status) = status.as_object_mut() {
         status.remove("resources");
     }
-    // An ephemeral container is removed with its sandbox, and is not recreated in the next sandbox. Without a recorded exit it is reported
-    // as lost (`ContainerStatusUnknown`).
     let written = input.pod.container_status(&container.name);
-    if input.observed().latest(&container.name).is_none()
-        && let Some(recorded) = written.filter(|recorded| recorded.was_created())
-    {
-        let id = recorded.container_id.as_deref().unwrap_or_default();
-        status["containerID"] = id.into();
-        status["state"] = if recorded.state["terminated"].is_object() {
-            recorded.state.clone()
-        } else {
-            lost(id)
-        };
+    match input.observed().latest(&container.name) {
+        // The pod's restart policy does not apply, so an exit is final.
+        Some(latest) if latest.state == ContainerState::Exited => {
+            status["state"] = terminated(input, latest);
+            status["lastState"] = json!({});
+            return status;
+        }
+        Some(_) => {}
+        // An ephemeral container is removed with its sandbox, and is not recreated in the next sandbox. Without a recorded exit it is
+        // reported as lost (`ContainerStatusUnknown`).
+        None => {
+            if let Some(recorded) = written.filter(|recorded| recorded.was_created()) {
+                let id = recorded.container_id.as_deref().unwrap_or_default();
+                status["containerID"] = id.into();
+                status["state"] = lost(id);
+            }
+        }
+    }
+    // The API server refuses a status in which a terminated ephemeral container has another state.
+    if let Some(recorded) = written.filter(|recorded| recorded.state["terminated"].is_object()) {
+        status["state"] = recorded.state.clone();
     }
     status
 }

@@ -287,6 +287,13 @@ fn an_ephemeral_container_does_not_affect_readiness_and_keeps_its_state() {
         pod_status["ephemeralContainerStatuses"][0]["state"],
         end[0]["state"]
     );
+    // A container that was reported as lost may reappear in the runtime.
+    let reappeared = vec![container("debug", 0, ContainerState::Running, 0)];
+    let pod_status = status(&test_pod, with_sandbox(reappeared), Case::default());
+    assert_eq!(
+        pod_status["ephemeralContainerStatuses"][0]["state"],
+        end[0]["state"]
+    );
 }
 
 #[test]
