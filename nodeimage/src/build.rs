@@ -34,7 +34,7 @@ pub struct BuildInputs {
     pub lock: PackageLock,
     /// The program `kontiki`.
     pub program: PathBuf,
-    /// The program `kontiki-stage1`, process 1 of the initramfs.
+    /// The program `kontiki-stage1`, PID 1 of the initramfs.
     pub stage1: PathBuf,
     /// The compression level of the root file system.
     pub compression_level: u32,
@@ -98,7 +98,7 @@ impl Image {
 /// Builds the image unless its inputs are unchanged. `report` receives each step and its duration in milliseconds.
 ///
 /// # Errors
-/// A package cannot be downloaded or lacks a file of the recipe, or a tool is missing.
+/// A package cannot be downloaded or lacks a file that [`crate::recipe`] lists, or a tool is missing.
 pub fn build(inputs: &BuildInputs, report: impl FnMut(&str, u128)) -> Result<Image> {
     build_files(inputs, Scope::Release, report)
 }
@@ -228,7 +228,12 @@ fn squash(tree: &FileTree, to: &Path, compression_level: u32) -> Result<()> {
         .stderr(Stdio::piped())
         .spawn()
         .context("cannot run mksquashfs; `tests/scripts/setup image` installs it")?;
-    let mut input = BufWriter::new(child.stdin.take().context("its input is piped")?);
+    let mut input = BufWriter::new(
+        child
+            .stdin
+            .take()
+            .context("the standard input of mksquashfs is piped")?,
+    );
     // If mksquashfs fails early, its standard error is the better message.
     let written = tree.write_tar(&mut input).and_then(|()| input.flush());
     drop(input);

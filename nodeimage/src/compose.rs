@@ -69,7 +69,7 @@ pub(crate) struct ImageContents {
 }
 
 /// Composes the contents. `packages` are the kernel and all packages of the recipe (`PACKAGES`, which lists the files to take from each),
-/// in order. `stage1` is process 1 of the initramfs.
+/// in order. `stage1` is the init program of the initramfs.
 ///
 /// # Errors
 /// A package lacks a file of the recipe, or a program lacks a library.
@@ -229,7 +229,7 @@ fn release(modules: &FileTree) -> Result<String> {
     Ok(release.to_string_lossy().into_owned())
 }
 
-/// The initramfs: process 1 with its libraries, and the modules that it loads, numbered in load order.
+/// The initramfs: the init program with its libraries, and the modules that it loads, numbered in load order.
 fn initramfs(modules: &FileTree, stage1: &Path, library_files: &FileTree) -> Result<FileTree> {
     let mut tree = FileTree::default();
     tree.data("/init", strip_debug_info(stage1)?, 0o755);

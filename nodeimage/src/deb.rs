@@ -22,7 +22,10 @@ pub fn unpack(package: &Path, wanted: impl Fn(&Path) -> bool) -> Result<FileTree
         .stdout(Stdio::piped())
         .spawn()
         .context("cannot run dpkg-deb")?;
-    let out = child.stdout.take().context("its output is piped")?;
+    let out = child
+        .stdout
+        .take()
+        .context("the standard output of dpkg-deb is piped")?;
     let mut archive = tar::Archive::new(out);
     let mut tree = FileTree::default();
     for entry in archive.entries()? {

@@ -185,7 +185,7 @@ mod tests {
             .arg("--dump")
             .arg(&disk)
             .output();
-        let sfdisk = sfdisk.expect("Debian has it");
+        let sfdisk = sfdisk.expect("sfdisk is installed");
         let text = String::from_utf8_lossy(&sfdisk.stdout);
         for part in PARTITIONS {
             let (name, sectors) = (part.name, part.size_mib * MIB / SECTOR_BYTES);

@@ -144,7 +144,8 @@ mod tests {
         let mut tree = FileTree::default();
         for path in paths {
             let to = Path::new("/usr").join(path.trim_start_matches("/"));
-            tree.file(Path::new(path), &to).expect("Debian has it");
+            tree.file(Path::new(path), &to)
+                .expect("the host has the library");
         }
         tree
     }

@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn the_lock_file_contains_every_package_of_the_recipe() {
-        let lock = PackageLock::read(Path::new(FILE)).expect("it is there");
+        let lock = PackageLock::read(Path::new(FILE)).expect("the lock file is readable");
         assert_eq!(PackageLock::parse(&lock.text()).expect("a lock"), lock);
         lock.kernel().expect("a kernel");
         for package in PACKAGES {

@@ -1,4 +1,5 @@
-//! `kontiki-image`: builds the node image.
+//! The command line of `kontiki-image`: builds the node image, writes NoCloud seed images, and updates the package lock file.
+//! It downloads Debian packages and writes files; it needs no root privileges.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Process 1 of the initramfs: loads the kernel modules for the root disk, mounts the root file
+//! PID 1 of the initramfs: loads the kernel modules for the root disk, mounts the root file
 //! system and switches to it.
 //!
 //! `root=` on the kernel's command line selects the device: `/dev/NAME`, or `PARTLABEL=NAME` for a

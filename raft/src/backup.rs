@@ -33,7 +33,7 @@ pub use restore::{REVISIONS_SKIPPED, RestoreError, Restored, check_empty, restor
 pub use save::{BackupOptions, StoppedStore};
 pub(crate) use write::BackupWriter;
 
-/// The first frame of a backup. Golden bytes in the tests fix its encoding.
+/// The first frame of a backup. Golden tests pin its encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHeader {
     /// The cluster's id.
@@ -65,7 +65,7 @@ pub struct BackupSummary {
     pub sha256: String,
 }
 
-/// One key in a backup. Golden bytes in the tests fix its encoding.
+/// One key in a backup. Golden tests pin its encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BackupRecord {
     pub(crate) key: Bytes,
@@ -78,7 +78,7 @@ impl BackupRecord {
     }
 }
 
-/// The last frame. Golden bytes in the tests fix its encoding.
+/// The last frame. Golden tests pin its encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Trailer {
     records: u64,

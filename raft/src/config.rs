@@ -1,4 +1,4 @@
-//! The configuration of a replicated store.
+//! The configuration of a replicated store, and its validation. No I/O. A *master* is a control plane node; each runs one Raft member.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

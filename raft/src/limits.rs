@@ -260,7 +260,7 @@ mod tests {
                 key: Bytes::from(vec![1; KEY_BYTES_MAX + 1]),
             }]),
         ] {
-            let error = check_txn(&bad).expect_err("a limit is broken");
+            let error = check_txn(&bad).expect_err("a limit is exceeded");
             assert!(matches!(error, StoreError::Invalid { .. }), "{error}");
         }
     }

@@ -8,7 +8,7 @@ use thiserror::Error;
 
 use crate::StoreError;
 
-/// A master in the cluster's membership.
+/// A master (control plane node) in the Raft membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Member {
     /// The node name.

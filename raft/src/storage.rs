@@ -256,12 +256,21 @@ mod tests {
         assert_eq!(get(&db, "a").as_deref(), Some(&b"checkpointed"[..]));
         let seen = view.get(ColumnFamily::Current, b"a", <[u8]>::to_vec);
         assert_eq!(seen.unwrap().as_deref(), Some(&b"later"[..]));
-        assert!(db.write(begun).is_err(), "it was begun for the old one");
-        assert!(dir.path().join("one").exists(), "it has a reader");
+        assert!(
+            db.write(begun).is_err(),
+            "the batch belongs to the replaced database"
+        );
+        assert!(
+            dir.path().join("one").exists(),
+            "the old database still has a reader"
+        );
         drop(view);
         drop(old);
-        assert!(!dir.path().join("one").exists(), "it has no reader");
-        db.write(untouched).expect("it is empty");
+        assert!(
+            !dir.path().join("one").exists(),
+            "the old database has no reader"
+        );
+        db.write(untouched).expect("an empty batch is accepted");
         put(&db, "b", "goes on");
         assert_eq!(get(&db, "b").as_deref(), Some(&b"goes on"[..]));
     }

@@ -1,4 +1,6 @@
-//! The interface of the store, which the in-memory and the replicated store implement.
+//! The interface of the store, which the in-memory and the replicated store implement: Kontiki's replacement for etcd's key-value API.
+//!
+//! A *master* is a control plane node; each runs one store. An *observer* is an in-process subscriber to changes, such as the watch cache.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Backup, restore and recovery of real stores, also when the process is killed meanwhile.
+//! Tests backup, restore and recovery from a lost quorum, with real stores in temporary directories. Crash tests run this binary as a child
+//! process that is killed at a fail point.
 
 #[path = "support/fail_point.rs"]
 mod fail_point;
@@ -177,7 +178,7 @@ async fn a_restored_store_has_all_keys_and_skips_revisions() {
 
     let reader = BackupReader::open(bytes.as_slice()).unwrap();
     assert_eq!(reader.section(), Some(&b"the keys"[..]));
-    // The target may be an empty directory, for example a mount point.
+    // The target may be an existing empty directory.
     std::fs::create_dir(&new).unwrap();
     let restored = restore(reader, &new, member("b")).unwrap();
     assert_eq!(restored.summary, summary);
@@ -398,7 +399,7 @@ fn run_until_killed(task: &str, directory: &Path, point: &str) {
     assert_eq!(
         signal,
         Some(9),
-        "{task} did not run_until_killed at {point}: {status}"
+        "{task} was not killed at {point}: {status}"
     );
 }
 

@@ -1,4 +1,4 @@
-//! Runs the conformance checks against both stores.
+//! Runs the conformance checks of the `Store` trait against the in-memory store, and against the Raft store in a temporary directory.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -388,7 +388,7 @@ mod tests {
                     value: 2,
                     outcome: Outcome::Refused,
                 },
-                "a refusal of what was done",
+                "a write that was refused but took effect",
             ),
             (
                 0,

@@ -121,10 +121,10 @@ impl TestLab {
         nodes
             .into_iter()
             .find(|n| n.name == name)
-            .with_context(|| format!("there is a {name}"))
+            .with_context(|| format!("there is no node {name}"))
     }
 
-    /// Clients for the masters.
+    /// The names and API addresses of the masters.
     ///
     /// # Errors
     /// The lab does not run.

@@ -104,7 +104,7 @@ impl TestMaster {
         list["members"]
             .as_array()
             .cloned()
-            .context("there is a list of members")
+            .context("the output has no list of members")
     }
 
     /// Waits until all members are healthy and match `want`: `NAME ROLE` strings, sorted by name.

@@ -314,7 +314,7 @@ fn stream_section(archive: &Path, section: Section, truncates_blobs: bool) -> Re
             return None;
         }
         if left <= end {
-            let error = std::io::Error::other("the registry breaks off");
+            let error = std::io::Error::other("the registry truncates the blob");
             return Some((Err(error), (file, 0)));
         }
         let wanted = left.min(CHUNK_BYTES as u64);

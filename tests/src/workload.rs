@@ -1,6 +1,7 @@
 //! The API clients of a fault run, which record their history: writers that compare-and-swap
 //! ConfigMaps, readers, and watchers that resume at another master. Each writer and reader stays
-//! with one master, so that masters without a quorum get requests too.
+//! with one master, so that masters without a quorum get requests too. In a fault run (`make faults`), faults are injected into a cluster
+//! while these clients use it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -107,7 +108,7 @@ struct WorkloadState {
     stop: watch::Sender<StopLevel>,
 }
 
-/// The stage of shutdown, which says which clients have to stop. `Callers` are the writers and readers; `All` includes the watchers.
+/// The stage of shutdown, which says which clients have to stop. `All` includes the watchers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum StopLevel {
     None,

@@ -65,7 +65,7 @@ fn kubeconfig(master: &TestMaster) -> Result<String> {
     let issued = wait::until("the certificate", DEADLINE, || {
         let text =
             master.kubectl(&["get", "csr", "jane", "-o", "jsonpath={.status.certificate}"])?;
-        ensure!(!text.is_empty(), "it is not signed yet");
+        ensure!(!text.is_empty(), "the CSR is not signed yet");
         Ok(text)
     })?;
     std::fs::write(&cert, STANDARD.decode(issued)?)?;
@@ -187,7 +187,10 @@ fn node_objects() -> String {
             let mut object = json!({"apiVersion": version, "kind": kind, "metadata": metadata});
             object["metadata"]["namespace"] = "default".into();
             let fields = more.as_object().cloned().unwrap_or_default();
-            object.as_object_mut().expect("it is one").extend(fields);
+            object
+                .as_object_mut()
+                .expect("the value is an object")
+                .extend(fields);
             object
         };
         let mounts = json!([{"name": "secret", "mountPath": "/secret"}, {"name": "config", "mountPath": "/config"}]);
@@ -310,7 +313,7 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
     let line: Vec<&str> = line.split_whitespace().skip(1).collect();
     let mut w = TestWorker::new(&program, 1)?;
     w.start(&line, &master)?;
-    let all = file(&master, "belongings.json");
+    let all = file(&master, "node-objects.json");
     std::fs::write(&all, node_objects())?;
     master.kubectl(&["apply", "-f", &all])?;
 

@@ -55,7 +55,7 @@ fn objects_are_created_updated_watched_and_deleted() -> Result<()> {
     let (_host, node) = server()?;
     runtime()?.block_on(async {
         let maps: Api<ConfigMap> = Api::namespaced(client(&node).await?, "default");
-        let version = maps.list(&ListParams::default()).await?.metadata.resource_version.context("a list has one")?;
+        let version = maps.list(&ListParams::default()).await?.metadata.resource_version.context("the list has no resourceVersion")?;
         let mut events = maps.watch(&WatchParams::default(), &version).await?.boxed();
 
         let created = maps.create(&PostParams::default(), &config_map("a", "1")).await?;
@@ -163,7 +163,7 @@ fn acknowledged_writes_survive_sigkill() -> Result<()> {
                     .with_context(|| format!("{name} was acknowledged"))?;
                 ensure!(
                     map.data.as_ref().and_then(|d| d.get("key")) == Some(name),
-                    "{name} is whole"
+                    "{name} has lost its data"
                 );
             }
             Ok(())

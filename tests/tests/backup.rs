@@ -33,7 +33,7 @@ fn run(master: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
 
 fn refused(master: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
     match run(master, address, args) {
-        Ok(text) => anyhow::bail!("kontiki {}: it was taken: {text}", args.join(" ")),
+        Ok(text) => anyhow::bail!("kontiki {}: unexpectedly succeeded: {text}", args.join(" ")),
         Err(e) => Ok(format!("{e:#}")),
     }
 }
@@ -110,7 +110,7 @@ fn check(master: &TestMaster, token: &str) -> Result<()> {
 fn version(list: &Value) -> Result<u64> {
     let text = list["metadata"]["resourceVersion"]
         .as_str()
-        .context("a list has one")?;
+        .context("the list has no resourceVersion")?;
     Ok(text.parse()?)
 }
 
@@ -141,7 +141,7 @@ fn check_endpoints(master: &TestMaster, address: &str) -> Result<()> {
             .flatten()
             .filter_map(|e| e["addresses"][0].as_str())
             .collect();
-        ensure!(addresses == [address], "they are {addresses:?}");
+        ensure!(addresses == [address], "the addresses are {addresses:?}");
         Ok(())
     })
 }

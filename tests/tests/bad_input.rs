@@ -131,7 +131,7 @@ fn connections_of_clients_that_never_finish_are_closed() -> Result<()> {
         "others are served meanwhile: {answer}"
     );
     wait::until(
-        "the server lets go of what is never finished",
+        "the server closes the stalled connections",
         Duration::from_secs(60),
         || {
             let now = open_files(node.pid())?;
@@ -223,7 +223,7 @@ fn malformed_requests_get_the_errors_of_upstream() -> Result<()> {
             let mut connection = access.connect().await?;
             let shown = body.chars().take(60).collect::<String>();
             let e = match connection.call(method, &path, body.into()).await {
-                Ok(a) => anyhow::bail!("{method} {path} {shown}: taken: {a:?}"),
+                Ok(a) => anyhow::bail!("{method} {path} {shown}: accepted: {a:?}"),
                 Err(e) => e.to_string(),
             };
             ensure!(
@@ -236,7 +236,7 @@ fn malformed_requests_get_the_errors_of_upstream() -> Result<()> {
         connection
             .call("POST", collection, named("after").into())
             .await
-            .context("the server does not end")?;
+            .context("the server no longer accepts valid requests")?;
         Ok(())
     })
 }

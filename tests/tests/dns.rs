@@ -102,7 +102,7 @@ fn no_look_up_fails_while_the_agent_restarts_and_without_masters() -> Result<()>
     ensure!(longest < TIMEOUT + Duration::from_secs(3), "{longest:?}");
 
     let state = worker.path("data/dns/cluster.json");
-    wait::until("the node remembers the cluster", DEADLINE, || {
+    wait::until("the node has saved its DNS state", DEADLINE, || {
         Ok(std::fs::metadata(&state)?)
     })?;
     let clients = Clients::start();

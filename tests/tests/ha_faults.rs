@@ -1,5 +1,6 @@
 //! Cluster test: a short fault run on a lab (a local cluster of `kontiki lab`) loses no write and
-//! no watch event. Corrupted copies of its history prove that the checks find violations.
+//! no watch event. In a fault run, clients record their history while faults are injected. Corrupted copies of the history prove that the
+//! checks find violations.
 
 use std::time::Duration;
 

@@ -255,7 +255,8 @@ impl TestNode {
         Ok(ws)
     }
 
-    /// Executes a command in the container of pod `web`, and sends `input` as WebSocket messages.
+    /// Executes a command in the container of pod `web`, and sends `input` as WebSocket messages. The first byte of a message is its channel:
+    /// 0 stdin, 1 stdout, 2 stderr, 3 status, 4 terminal size; 255 closes the channel named by the second byte.
     async fn exec(&self, flags: &str, command: &[&str], input: Vec<Vec<u8>>) -> Result<ExecOutput> {
         let escaped = |c: &&str| c.bytes().map(|b| format!("%{b:02X}")).collect::<String>();
         let command: String = command

@@ -257,7 +257,7 @@ fn masters() -> Result<Vec<TestMaster>> {
     // The leader comes first.
     let members = all[0].members()?;
     let leader = members.iter().position(|m| m["leader"] == true);
-    all.swap(0, leader.context("there is a leader")?);
+    all.swap(0, leader.context("there is no leader")?);
     Ok(all)
 }
 

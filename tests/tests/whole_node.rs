@@ -191,7 +191,7 @@ fn logs_and_exec(node: &TestNode) -> Result<()> {
         .stdout(Stdio::piped())
         .spawn()
         .context("cannot run kubectl logs")?;
-    let lines = BufReader::new(follow.stdout.take().context("stdout was asked for")?);
+    let lines = BufReader::new(follow.stdout.take().context("stdout is not piped")?);
     let node_port: SocketAddr = (host::ADDRESS, 31045).into();
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::scope(|s| {
@@ -359,12 +359,15 @@ fn containers_survive_sigkill_of_kontiki_and_down_removes_everything() -> Result
     node.kill()?;
     ensure!(
         http_get(address, "/")?.contains("Welcome to nginx!"),
-        "Services work without any process of ours"
+        "Services must work while kontiki is not running"
     );
     node.restart()?;
     ensure!(http_get(address, "/")?.contains("Welcome to nginx!"));
     let after = node.kubectl(&started)?;
-    ensure!(before == after, "containers were touched: {before} {after}");
+    ensure!(
+        before == after,
+        "containers were restarted: {before} {after}"
+    );
     // The controllers work again: a deleted pod is replaced.
     node.kubectl(&["delete", "pods", "-l", "app=nginx", "--timeout=60s"])?;
     node.kubectl(&ROLLOUT)?;

@@ -93,7 +93,7 @@ fn lowest(bucket: usize) -> u64 {
 
 /// Percentiles of a histogram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names of the fields are their words")]
+#[allow(missing_docs, reason = "the field names are self-explanatory")]
 pub struct PercentileStats {
     pub samples: u64,
     pub p0_1: u64,

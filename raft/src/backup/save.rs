@@ -16,12 +16,12 @@ use crate::storage::{ColumnFamily, Db, ReadView, RowIterator, keys};
 use crate::type_config::{Entry, LogId};
 use crate::{Bootstrap, OpenError, RaftStore, StoreError};
 
-/// The contents of a backup in addition to the state.
+/// What a backup contains in addition to the store's keys and values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupOptions {
     /// The program that writes the backup, with its version.
     pub program: String,
-    /// Bytes for the caller's own use: the cluster's keys.
+    /// Opaque bytes that are stored before the records. Kontiki stores the cluster's private keys here.
     pub section: Option<Bytes>,
 }
 

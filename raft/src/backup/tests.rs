@@ -1,4 +1,6 @@
 //! Tests of the backup format, in memory: round trips, golden bytes, and detection of damage.
+//!
+//! A backup is a sequence of checksummed frames: a header, an optional *section* (opaque bytes of the caller), records and a trailer.
 
 use proptest::prelude::*;
 
@@ -133,7 +135,7 @@ fn frames(bytes: &[u8]) -> Vec<usize> {
 fn a_truncation_at_any_byte_is_detected_with_its_position() {
     let (bytes, _) = written(&[row("a", "1"), row("b", "2")], Some(b"keys"));
     for end in 0..bytes.len() {
-        match verify(&bytes[..end]).expect_err("it is cut off") {
+        match verify(&bytes[..end]).expect_err("the backup is truncated") {
             BackupError::NotABackup => assert!(end < MAGIC.len()),
             BackupError::Truncated { offset, .. } => assert_eq!(offset, end as u64),
             other => panic!("cut at {end}: {other}"),

@@ -1,4 +1,4 @@
-//! Conformance checks for every store: delivery of changes to observers, and their registration.
+//! Conformance checks for every store: delivery of changes to observers (in-process subscribers, such as the watch cache), and their registration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +64,7 @@ pub(super) async fn observers_see_changes_before_writes_return(store: &impl Stor
         assert_eq!(
             of_all_keys.revisions().last(),
             Some(&revision.0),
-            "the observer has the change before the answer"
+            "the observer has the change before the write returns"
         );
         assert!(store.applied_revision() >= revision);
     }

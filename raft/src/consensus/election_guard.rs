@@ -4,7 +4,7 @@
 //! A follower starts an election when it has received nothing from its leader for six to eight
 //! heartbeat intervals. With overloaded CPUs, heartbeats arrive later than that, and the follower's
 //! own timers fire late too. Each election would interrupt writes and restart the controllers, and
-//! the next leader would be no better. A member therefore measures its timer delay (*lateness*) and
+//! the next leader would be no better. A member therefore measures its timer delay and
 //! waits longer for its leader accordingly. Failover on machines without overload is not slowed.
 
 use std::time::Duration;
@@ -67,7 +67,7 @@ fn follows_others(raft: &Raft) -> bool {
     state != ServerState::Leader && raft.voter_ids().count() > 1
 }
 
-/// The largest delay of a timer within the last minute, after the time at which it was measured.
+/// The largest delay of a timer within the last minute, as `(measured at, delay)`.
 #[derive(Default)]
 struct Lateness(Option<(Instant, Duration)>);
 

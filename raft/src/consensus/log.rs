@@ -4,7 +4,7 @@
 //! durable and applied, so that applying does not read them from the database. In a cluster with
 //! several members more entries stay cached, for replication.
 //!
-//! Each member purges its own log, by size and by age ([`Retention`]).
+//! Each member purges its own log, by size and by age ([`Retention`]), in *extents*: runs of consecutive entries.
 
 mod extents;
 

@@ -19,7 +19,7 @@ use crate::platform::{BatchHandler, BatchThread};
 use crate::storage::WriteBatch;
 use crate::type_config::TypeConfig;
 
-/// The party to notify when a job is done.
+/// What to notify when a job is done.
 pub(super) enum Completion {
     /// Notifies Raft of appended entries, and updates the index of the last durable entry.
     Appended {

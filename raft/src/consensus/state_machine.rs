@@ -1,4 +1,4 @@
-//! The Raft state machine: applies committed entries to the database and notifies observers.
+//! The Raft state machine: applies committed entries to the database and notifies observers (such as the watch cache).
 //!
 //! It is deterministic (no clock, randomness or hash order): the effects of an entry follow from
 //! the entry and the state alone. The effects of one call are written in one batch with the new log

@@ -1,5 +1,5 @@
 //! Encodes and decodes the row keys of the database's column families, so that byte order is read
-//! order. No I/O.
+//! order. No I/O. An *undo row* holds the record that a revision overwrote.
 
 /// The row keys in the `Meta` column family.
 pub(crate) const META_VOTE: &[u8] = b"vote";

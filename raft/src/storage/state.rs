@@ -122,7 +122,7 @@ impl StoredState {
             .map(|(deadline, _)| *deadline))
     }
 
-    /// The keys whose time to live ends at `now_ms` or before, earliest first, each after its expiry time in milliseconds.
+    /// The keys whose time to live ends at `now_ms` or before, earliest first, as `(expiry time in milliseconds, key)`.
     pub(crate) fn expired(
         &self,
         now_ms: u64,

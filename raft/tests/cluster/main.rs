@@ -1,5 +1,5 @@
 //! Tests of several Raft members in one process, over real TCP and TLS: joining, failover and
-//! removal.
+//! removal. `TestCluster` addresses its members by index, in the order in which they were started.
 
 mod support;
 
@@ -139,7 +139,7 @@ async fn members_can_be_removed_while_the_rest_has_a_quorum() {
     assert_eq!(rest.iter().filter(|m| m.role == Role::Voter).count(), 1);
     // The removed member learns of its removal with its next request.
     let removed = cluster.store(leader);
-    let reason = until("the removed member knows", || async {
+    let reason = until("the removed member refuses reads", || async {
         removed.read_index().await.err().map(|e| e.to_string())
     })
     .await;

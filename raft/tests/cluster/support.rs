@@ -4,7 +4,7 @@
 #![allow(
     dead_code,
     unreachable_pub,
-    reason = "each test file uses its part, and some lie elsewhere"
+    reason = "several test binaries and an example include this file, and each uses a part of it"
 )]
 
 use std::net::SocketAddr;

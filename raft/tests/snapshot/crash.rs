@@ -1,6 +1,6 @@
 //! A member that is killed while it receives or installs a snapshot has either the old or the new state.
 //!
-//! A child process joins a cluster whose log is too short for it, and is killed at a fail point. Then it is started again,
+//! A child process joins a cluster whose log has been purged, and is killed at a fail point. Then it is started again,
 //! and has to reach the same state.
 
 use std::io::Write;
@@ -12,7 +12,7 @@ use kontiki_raft::{Bootstrap, KeyValue, Member, PeerConfig, RaftStore, Range, St
 
 use super::support::{TestCluster, config, until};
 
-/// The environment variable with the settings of a child, one per line.
+/// The environment variable with the directory of a child's settings, one file for each.
 const CHILD_SETTINGS: &str = "KONTIKI_SNAPSHOT_CRASH_SETTINGS";
 /// The fail point at which the child is killed.
 const POINT: &str = "KONTIKI_SNAPSHOT_CRASH_POINT";
@@ -154,7 +154,7 @@ async fn a_member_recovers_from_a_kill_at_every_step_of_a_snapshot() {
             .iter()
             .find(|one| one.member.name == config.member.name);
         let id = old_member.unwrap().id;
-        until("it is removed", || async {
+        until("the member is removed", || async {
             store.remove_member(id).await.ok()
         })
         .await;

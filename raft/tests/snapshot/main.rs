@@ -156,7 +156,7 @@ async fn members_catch_up_by_the_log_after_short_outages_and_by_snapshot_after_l
     write(&store, some..some + many).await;
     // A member's log has at most the size limit, plus the entries since its size was last checked.
     let entries_max = (LOG_BYTES_MAX as usize + 16 * 1024 * 1024) / VALUE_BYTES;
-    until("the logs are cut", || async {
+    until("the logs are purged", || async {
         let entries = cluster.running().map(|store| store.metrics().log_entries);
         (entries.max()? < entries_max as u64).then_some(())
     })
@@ -217,7 +217,7 @@ async fn continuous_writes_need_bounded_memory_and_disk() {
     // 300 MB were written, most of them twice: to the log and as history. The disk may have ten keys and a hundred
     // revisions (55 MB), the log (32 MB), the write-ahead log of RocksDB (32 MB), and unmerged files of the three
     // column families with values (120 MB).
-    until("the disk is given back", || async {
+    until("disk space is reclaimed", || async {
         (disk_bytes(&cluster.data_dir(0)) < 256 * 1024 * 1024).then_some(())
     })
     .await;

@@ -87,7 +87,7 @@ impl Schedule {
     /// Parses a schedule.
     ///
     /// # Errors
-    /// The reason in upstream's words.
+    /// Returns upstream's error message.
     pub fn parse(schedule: &str) -> Result<Schedule, String> {
         let mut text = schedule;
         if schedule.starts_with('@') {

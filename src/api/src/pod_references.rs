@@ -13,7 +13,7 @@ pub struct PodReferences<'a> {
     pub namespace: &'a str,
     /// Its name.
     pub name: &'a str,
-    /// The objects of its namespace that it refers to, as `plural/name`, one a line.
+    /// The objects of its namespace that it refers to, as `plural/name`, one per line.
     pub uses: &'a str,
 }
 

@@ -399,7 +399,11 @@ mod tests {
         }
         let deleted = |at: &str| json!({"deletionTimestamp": at, "deletionGracePeriodSeconds": 30});
         pod["metadata"] = deleted("2026-01-01T00:00:50Z");
-        assert_eq!(used(known::pods(), &pod), all, "its node may be at it");
+        assert_eq!(
+            used(known::pods(), &pod),
+            all,
+            "the grace period has not passed"
+        );
         pod["metadata"] = deleted("2026-01-01T00:00:20Z");
         assert_eq!(used(known::pods(), &pod), "count/pods=1");
         pod["metadata"] = json!({});

@@ -13,7 +13,7 @@ pub const NO_EXECUTE: &str = "NoExecute";
 pub const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 /// The taint of nodes that report that they are not ready.
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
-/// The taint of nodes whose kubelet has stopped to report.
+/// The taint of nodes whose kubelet has stopped reporting.
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
 /// A taint of a node.

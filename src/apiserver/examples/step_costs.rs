@@ -90,7 +90,7 @@ fn denial() -> Duration {
     };
     assert!(
         rbac.authorize(&user, &get("pods")).is_ok(),
-        "the bindings count"
+        "the bindings take effect"
     );
     let started = Instant::now();
     for _ in 0..DECISIONS {

@@ -181,7 +181,7 @@ impl RequestAudit {
         });
     }
 
-    /// Adds an annotation. The first value of a key stays.
+    /// Adds an annotation. An existing value of the key is not overwritten.
     pub(crate) fn annotate(&self, key: String, value: String) {
         let mut outcome = self.outcome.lock();
         let known = outcome.annotations.iter();

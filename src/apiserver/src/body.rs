@@ -68,7 +68,7 @@ impl Body {
         }
     }
 
-    /// Keeps `held` alive until the body of a long-running request has been sent.
+    /// Keeps `guard` alive until the body of a long-running request has been sent.
     pub(crate) fn hold(self, held: Arc<dyn Send + Sync>) -> Body {
         match self {
             Body::Watch(mut watch) => {
@@ -204,11 +204,11 @@ impl ListBody {
                 self.left -= uncompressed.len() as u64;
                 return Some(uncompressed.freeze());
             };
-            gzip.write_all(&uncompressed).expect("memory takes all");
+            gzip.write_all(&uncompressed).expect("writes to a Vec");
             let out = if self.stage == Stage::Done {
                 self.gzip
                     .take()
-                    .expect("it is there")
+                    .expect("the encoder was just used")
                     .finish()
                     .expect("memory takes all")
             } else {

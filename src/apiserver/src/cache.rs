@@ -2,7 +2,7 @@
 //!
 //! The store's observer updates it in the thread that applies writes, before the response is sent, so clients read their own writes.
 //! Readers take a snapshot (a vector of shared entries) under a short read lock. An event is encoded once for all watchers, and
-//! [`watchers`] are indexed by their selectors. Objects are keyed by their *place*: `NAMESPACE/NAME`, or `NAME` if they are cluster-scoped.
+//! [`watchers`] are indexed by their selectors. The object key is `NAMESPACE/NAME`, or `NAME` if the object is cluster-scoped.
 //! Custom resources are cached in a *form*: one version at one revision of their CustomResourceDefinition (see [`FormId`]).
 
 use std::collections::{BTreeMap, VecDeque};
@@ -98,7 +98,7 @@ struct Inner {
     /// The recent events, oldest first, for watches from an earlier revision.
     ring: VecDeque<Arc<Event>>,
     ring_bytes: usize,
-    /// The ring has all events after this revision: that of the newest dropped event, or of the last reload.
+    /// The cache has all events after this revision: that of the newest dropped event, or of the last reload.
     ring_after: u64,
     watchers: Watchers,
 }
@@ -334,7 +334,7 @@ impl Cache {
         self.inner.read().watchers.len()
     }
 
-    /// Registers a watcher. `now` is a revision up to which the cache is known to be complete.
+    /// Registers a watcher. `current_revision` is a revision up to which the cache is known to be complete.
     pub(crate) fn subscribe(
         self: &Arc<Self>,
         filter: Filter,
@@ -421,7 +421,10 @@ impl Inner {
         while self.ring.len() > RING_EVENTS_MAX
             || (self.ring_bytes > RING_BYTES_MAX && self.ring.len() > 1)
         {
-            let evicted = self.ring.pop_front().expect("the ring holds events");
+            let evicted = self
+                .ring
+                .pop_front()
+                .expect("a limit is exceeded, so there are events");
             self.ring_bytes -= evicted.weight();
             self.ring_after = evicted.revision;
         }

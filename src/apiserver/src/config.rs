@@ -37,7 +37,7 @@ pub struct Config {
     pub kubelet: Option<KubeletAccess>,
     /// The client certificate for extension servers, with the name [`kontiki_pki::ca::FRONT_PROXY`].
     pub front_proxy: ReloadableCertificate,
-    /// Whether nodes are reached through their tunnels only.
+    /// Whether a node that has opened a tunnel (a reverse connection) to this server is reached only through it, and not dialled directly.
     pub tunnels_only: bool,
     /// The ranges of the cluster IPs.
     pub service_cidr: DualStack<IpNet>,

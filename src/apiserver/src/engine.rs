@@ -154,7 +154,7 @@ impl<'a> RequestContext<'a> {
         self.audit
     }
 
-    /// Adds an annotation to the event in the audit log, if the request is logged. The first value of a key stays.
+    /// Adds an annotation to the event in the audit log, if the request is logged. An existing value of the key is not overwritten.
     pub(crate) fn add_audit_annotation(&self, key: String, value: String) {
         if let Some(audit) = self.audit {
             audit.annotate(key, value);
@@ -347,7 +347,7 @@ impl Engine {
         Ok(cached.is_some_and(|e| e.revision == entry.revision))
     }
 
-    /// The object in the cache. A missing one is looked up again after the cache has caught up.
+    /// The object in the cache. A missing one is looked up again after the cache has applied all committed writes.
     pub(crate) async fn current(&self, target: Target<'_>) -> Result<Arc<Entry>, ApiError> {
         if target
             .kind

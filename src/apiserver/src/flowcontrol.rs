@@ -254,7 +254,7 @@ pub(crate) struct Seats {
     _held: HeldTicket,
 }
 
-/// The flow control state of one request. It has nothing to do with admission plugins.
+/// The flow control state of one request.
 pub(crate) struct RequestAdmission {
     control: Arc<FlowControl>,
     request: Arc<PendingRequest>,
@@ -283,7 +283,7 @@ impl RequestAdmission {
     /// Waits for the seats of the request. Later calls return at once.
     ///
     /// # Errors
-    /// The request is refused; [`RequestAdmission::finish`] has the response.
+    /// The request is rejected; [`Self::finish_response`] builds the 429 response.
     pub(crate) async fn start(&self) -> Result<(), ApiError> {
         if self.outcome.get().is_none() {
             let outcome = self.control.acquire(self).await;
@@ -313,7 +313,7 @@ impl RequestAdmission {
         Ok(())
     }
 
-    /// Completes the response: adds upstream's headers, and leaves the seats to a body that takes long.
+    /// Completes the response: adds upstream's headers, and moves the seats into a body that is slow to send.
     pub(crate) fn finish(self, mut response: Response<Body>) -> Response<Body> {
         match self.outcome.into_inner() {
             Some(Ok(seats)) => response.body_mut().hold_seats(seats.into_inner()),

@@ -1,5 +1,5 @@
 //! Builds and parses the keys of the store. Objects are at `/registry/<group>/<plural>/[<namespace>/]<name>`, with `core` for the core
-//! group. Some modules call the part after the resource's prefix, `[<namespace>/]<name>`, the object's *place*. No I/O.
+//! group. The part after the resource's prefix, `[<namespace>/]<name>`, is the object's key in the watch cache. No I/O.
 
 use bytes::Bytes;
 

@@ -1,5 +1,6 @@
 //! [`Kind`]: a served resource in one API version, with its strategy, schema and watch cache. It converts objects between the version that
-//! the engine works with and the served version. No I/O.
+//! the engine (the generic REST implementation) works with and the served version. The engine has built-in kinds in their storage
+//! version, and custom resources in the version of the request. No I/O.
 
 use std::sync::Arc;
 

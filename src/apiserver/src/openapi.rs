@@ -159,7 +159,7 @@ impl OpenApi {
         })
     }
 
-    /// A document of version 2, which describes everything.
+    /// The OpenAPI v2 document, which describes all served resources.
     fn v2_document(
         latest: &LatestDocument,
         kinds: &ServedKinds,

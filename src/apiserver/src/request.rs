@@ -288,7 +288,7 @@ mod tests {
     use super::*;
 
     fn path(p: &str) -> ResourcePath {
-        let parsed = ResourcePath::parse(p).expect("a clear path");
+        let parsed = ResourcePath::parse(p).expect("an unambiguous path");
         parsed.expect("a resource")
     }
 
@@ -357,7 +357,7 @@ mod tests {
             "/api/v1",
         ] {
             assert_eq!(
-                ResourcePath::parse(other).expect("a clear path"),
+                ResourcePath::parse(other).expect("an unambiguous path"),
                 None,
                 "{other}"
             );

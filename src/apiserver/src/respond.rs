@@ -153,8 +153,8 @@ fn finish(mut response: Response<Body>, format: &ResponseFormat) -> Response<Bod
     let compressed = match response.body_mut() {
         Body::Full(Some(b)) if b.len() >= GZIP_BYTES_MIN => {
             let mut e = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-            std::io::Write::write_all(&mut e, b).expect("memory takes all");
-            *b = e.finish().expect("memory takes all").into();
+            std::io::Write::write_all(&mut e, b).expect("writes to a Vec");
+            *b = e.finish().expect("writes to a Vec").into();
             true
         }
         Body::List(l) if l.len() >= GZIP_BYTES_MIN as u64 => {

@@ -1,7 +1,7 @@
 //! Routes HTTP requests: authenticates them, applies impersonation and flow control, passes resource requests to the [`Dispatcher`], and
 //! encodes the replies.
 //!
-//! Non-resource paths (health, discovery, OpenAPI, metrics) are served in `non_resource`.
+//! Non-resource paths (health, discovery, OpenAPI, metrics) are served in `router/non_resource.rs`.
 
 use std::net::IpAddr;
 use std::sync::Arc;

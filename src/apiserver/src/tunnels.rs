@@ -26,7 +26,7 @@ use kontiki_api::user::UserInfo;
 
 /// The maximum number of tunnels per node. A node opens one to each master, but may reach the same master through a load balancer as well.
 const TUNNELS_PER_NODE_MAX: usize = 4;
-/// The longest time between two readings of the clock while a tunnel waits for its expiry. Timers do not follow a clock that is set.
+/// The longest time between two readings of the clock while a tunnel waits for its expiry. Timers do not notice changes of the system clock.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The prefix of the user names of nodes.
 const NODE_PREFIX: &str = "system:node:";

@@ -1,5 +1,5 @@
 //! Integration tests of the API server, and the harness of the modules in `serve/`. Each test starts a server on the loopback interface
-//! with an in-memory store, and sends it HTTPS requests.
+//! with an in-memory store, and sends it HTTPS requests. A `Cluster` is one such server with its store and CA; no controllers run.
 
 #![allow(
     clippy::needless_pass_by_value,

@@ -33,7 +33,7 @@ pub use signing_key::{KeyStatus, RotatedKey, SIGNING_DELAY};
 pub use token_request::IssuedToken;
 use verified_tokens::{Dependency, Revisions, VerifiedTokens};
 
-/// The longest life of a token from a `TokenRequest`, and so the time for which a replaced key is needed.
+/// The maximum lifetime of a token from a `TokenRequest`, and so the time for which a replaced key is needed.
 pub const TOKEN_LIFE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The prefix of the user names of service accounts.
 const USERNAME_PREFIX: &str = "system:serviceaccount:";

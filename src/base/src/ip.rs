@@ -38,7 +38,7 @@ impl IpFamily {
         }
     }
 
-    /// The address with this [`number`]. Bits that the family does not have are ignored.
+    /// The address with this integer value; the inverse of [`number`]. Bits that the family does not have are ignored.
     pub fn address(self, number: u128) -> IpAddr {
         let [.., a, b, c, d] = number.to_be_bytes();
         match self {

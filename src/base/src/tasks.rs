@@ -86,7 +86,7 @@ impl Tasks {
         });
     }
 
-    /// Runs a task that may end at any time, such as the service of one connection. A panic is only logged.
+    /// Runs a task that may end at any time, such as the handler of one connection. A panic is only logged.
     pub fn spawn_transient<F: Future<Output = ()> + Send + 'static>(
         &self,
         name: impl Into<String>,

@@ -3,7 +3,7 @@
 
 use crate::types::Type;
 
-/// An expression. `id` numbers the nodes of a program; `at` is the position in the source, in
+/// An expression. `id` numbers the nodes of a program; `position` is the offset in the source, in
 /// characters; `height` is the height of the subtree. Constant expressions are evaluated at no
 /// cost.
 #[derive(Clone, Debug)]
@@ -143,7 +143,7 @@ pub(crate) struct Message {
     pub(crate) fields: Vec<MessageField>,
 }
 
-/// A field of a [`Message`]; `?name: value` is optional. `at` is the position of its colon, as in cel-go.
+/// A field of a [`Message`]; `?name: value` is optional. `position` is the offset of its colon, as in cel-go.
 #[derive(Clone, Debug)]
 pub(crate) struct MessageField {
     pub(crate) name: String,
@@ -156,7 +156,7 @@ pub(crate) struct MessageField {
 /// refer to it.
 pub(crate) const ACCUMULATOR: &str = "@result";
 
-/// A loop: `step` gives the next value of the accumulator for each item of `range`, while `condition` is not false.
+/// A loop (cel-go's comprehension): `step` gives the next value of the accumulator for each item of `range`, while `condition` is not false.
 #[derive(Clone, Debug)]
 pub(crate) struct Fold {
     pub(crate) range: Expr,

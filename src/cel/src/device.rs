@@ -19,7 +19,7 @@ use crate::value::Value;
 const ENTRIES_MAX: u64 = 32;
 const DRIVER_BYTES_MAX: u64 = 63;
 const ATTRIBUTE_BYTES_MAX: u64 = 64;
-/// The memory of a selector's regular expressions. It is small because any user of a namespace can write selectors, and the scheduler
+/// The memory limit of a selector's regular expressions. It is small because any user of a namespace can write selectors, and the scheduler
 /// keeps hundreds of them compiled.
 const PATTERNS_BYTES_MAX: usize = 512 << 10;
 

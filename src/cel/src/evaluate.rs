@@ -261,7 +261,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         library::call(&mut self.budget, function, args)
     }
 
-    /// Evaluates `&&` (`deciding` is false) or `||` (true). If either side is `deciding`, so is the result, even if the other side fails.
+    /// Evaluates `&&` (`short_circuit_value` is false) or `||` (true). If either side has that value, so has the result, even if the other side fails.
     fn logical(&mut self, a: &'a Expr, b: &'a Expr, deciding: bool) -> EvaluationResult<'a> {
         let first = self.evaluate(a);
         match &first {

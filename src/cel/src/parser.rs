@@ -127,7 +127,7 @@ impl Parser {
         Stopped
     }
 
-    /// A node with these children.
+    /// Creates a node at this source position, within the limits on height and containers.
     pub(crate) fn node(&mut self, at: u32, kind: Kind) -> Parsed<Expr> {
         let child_height = kind.children().into_iter().map(|child| child.height).max();
         let height = 1 + child_height.unwrap_or(0);

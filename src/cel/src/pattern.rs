@@ -17,7 +17,7 @@ pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
         .ok_or_else(|| format!("error parsing regexp: expression is too large: `{pattern}`"))
 }
 
-/// Compiles a pattern that its expression keeps, and subtracts its size from `bytes_left`. Returns `None` if the pattern is not valid or
+/// Compiles a constant pattern of an expression, and subtracts its size from `bytes_left`. Returns `None` if the pattern is not valid or
 /// does not fit; after a pattern that does not fit, no bytes are left.
 pub(crate) fn compile_within(pattern: &str, bytes_left: &mut usize) -> Option<Regex> {
     let translated = translate(pattern).ok()?;

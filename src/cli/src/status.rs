@@ -192,7 +192,7 @@ fn leader_component_status(lease: Result<LeaseView, CallError>, now: Timestamp) 
 /// Repeats [`run`] until it succeeds, and prints the output of the last attempt.
 ///
 /// # Errors
-/// The deadline has passed; the error is from the last attempt.
+/// The timeout has expired; the error is from the last attempt.
 pub async fn wait(
     connect: impl Fn() -> Result<RestClient>,
     server_only: bool,

@@ -29,7 +29,7 @@ impl MasterList {
         MasterList { configured, order }
     }
 
-    /// Puts the masters that the cluster listed earlier first, because the configured masters may no longer exist.
+    /// Moves these masters, which the cluster listed before the last restart, to the front, because the configured masters may no longer exist.
     pub(crate) fn prefer(&self, masters: Vec<http::Uri>) {
         let mut order = self.order.lock();
         let configured = std::mem::take(&mut *order);

@@ -41,7 +41,7 @@ const WATCH_START_TIMEOUT: Duration = Duration::from_secs(30);
 const WATCH_SECONDS_MIN: u64 = 300;
 /// How long the response to a read may take to start if there are other masters to try.
 const READ_START_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often all masters are tried again if they respond with `Retry-After`.
+/// How many times all masters are tried again if they respond with `Retry-After`.
 const RETRY_ROUNDS_MAX: u32 = 5;
 /// No further round starts after this time, so that callers get an error.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(10);

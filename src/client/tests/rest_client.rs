@@ -238,7 +238,7 @@ async fn interrupted_writes_may_have_had_an_effect() {
     );
 }
 
-/// A master that responds with `Retry-After: 0` to this number of requests.
+/// Returns a request counter and a handler that answers the first `calls` requests with `status` and `Retry-After: 0`, later ones with 201.
 fn unavailable(
     calls: usize,
     status: u16,
@@ -354,7 +354,7 @@ async fn many_small_unread_frames_do_not_close_the_connection() {
     // The frames arrive during these requests.
     for _ in 0..20 {
         let pods = client.list(known::pods(), ListParams::default());
-        pods.await.expect("the connection holds");
+        pods.await.expect("the connection stays open");
     }
     let bytes: Vec<usize> = lines
         .map(|frame| frame.expect("a frame").len())

@@ -1,4 +1,5 @@
-//! The first process of a pod's sandbox: holds its namespaces, reaps orphaned processes and exits on SIGTERM or SIGINT.
+//! The first process of a pod's sandbox: holds its namespaces, reaps orphaned processes and exits on SIGTERM or SIGINT. It has no libc:
+//! `call` makes a raw system call.
 
 #![no_std]
 #![no_main]

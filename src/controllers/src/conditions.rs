@@ -1,4 +1,4 @@
-//! Finds, sets and removes status conditions in a list, like upstream's `SetDeploymentCondition`. No I/O.
+//! Finds, sets and removes status conditions in a list, like upstream's `SetDeploymentCondition`. `kind` is a condition's `type`. No I/O.
 
 use crate::views::Condition;
 

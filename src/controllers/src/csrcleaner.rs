@@ -43,7 +43,7 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// When a request may be deleted. `None` if the request lacks the time that counts.
+/// When a request may be deleted. `None` if the request lacks the timestamp from which its TTL runs.
 fn expiration(csr: &CertificateSigningRequest) -> Option<Timestamp> {
     let time = |text: Option<&str>| text.and_then(|t| t.parse::<Timestamp>().ok());
     let after_condition = |kind: &str, ttl: Duration| {

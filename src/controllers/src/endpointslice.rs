@@ -38,7 +38,7 @@ struct EndpointSliceController {
     slices: ManagedEndpointSlices,
     recorder: EventRecorder,
     intervals: ReconcileIntervals<Key>,
-    /// The last reported results of the Services with topology aware routing.
+    /// For each Service with topology aware routing, whether its address families got zone hints, as last reported in events.
     hint_results: Mutex<HashMap<Key, HintResults>>,
 }
 
@@ -79,7 +79,7 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// Queues the Services with topology aware routing when the shares of the zones may have changed.
+/// Queues the Services with topology aware routing when the zones' shares of the allocatable CPU may have changed.
 fn enqueue_topology_aware_services(
     queue: &WorkQueue<Key>,
     services: &Informer<Service>,

@@ -105,7 +105,7 @@ impl Reconciler<()> for LegacyTokenCleaner {
             Err(e) if e.is_not_found() => return requeue,
             Err(e) => return Err(e),
         };
-        // Uses before the first full day were not recorded.
+        // A token only counts as unused if uses have been recorded for the whole clean-up period.
         let since = object::text(&tracking, &["data", "since"]);
         if !is_date(since) || since >= old_before.as_str() {
             return requeue;

@@ -1,6 +1,6 @@
 //! The local volume controller: requests kubelets to copy the data source of a new local PersistentVolume into its directory, and to remove
 //! the directory of a deleted volume. Requests and results are Node annotations ([`kontiki_api::local_volumes`]). Patches Nodes and
-//! PersistentVolumes.
+//! PersistentVolumes. A *discard* is the removal of a directory.
 
 use std::sync::Arc;
 

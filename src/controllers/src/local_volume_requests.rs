@@ -1,5 +1,5 @@
 //! [`DirectoryRequests`]: requests that a kubelet copy or remove directories of local volumes, and [`DirectoryResults`]: the results that it reports.
-//! Both are annotations of the Node ([`kontiki_api::local_volumes`]).
+//! Both are annotations of the Node ([`kontiki_api::local_volumes`]); this module patches the requests. A *discard* is the removal of a directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 

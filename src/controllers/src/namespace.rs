@@ -214,7 +214,7 @@ impl Reconciler<String> for NamespaceController {
         if let Some(delay) = self.intervals.remaining(key) {
             return Ok(Action::RequeueAfter(delay));
         }
-        // Waits for the informer of definitions: objects of a custom resource that is not known yet would outlive the namespace.
+        // Waits for the informer of CustomResourceDefinitions: objects of a custom resource that is not known yet would outlive the namespace.
         let revision = self.client.api().progress().await?;
         self.definitions.wait_for_revision(revision).await;
         let remains = self.delete_content(key).await;

@@ -27,7 +27,7 @@ use crate::views::{Pod, ResourceQuota};
 use crate::writes::precondition;
 
 const WORKERS: usize = 5;
-/// How often a quota is recounted without an event: a terminating pod stops to count when its grace period is over.
+/// How often a quota is recounted without an event: a terminating pod stops counting when its grace period is over.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The delay before a quota with new limits is counted again: objects that were created before the API server knew the limits were not
 /// charged.

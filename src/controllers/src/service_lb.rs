@@ -1,4 +1,4 @@
-//! The service load balancer controller: assigns addresses to Services of type `LoadBalancer` when no cloud provider does. Writes
+//! The service load balancer controller: assigns addresses to Services of type `LoadBalancer` when there is no cloud provider. Writes
 //! `status.loadBalancer` and one annotation of Services.
 //!
 //! Without an address pool, a Service gets the addresses of the nodes, whose service proxies serve it already. With a pool, it gets a

@@ -184,7 +184,7 @@ mod tests {
         let proxy = Profile::client(FRONT_PROXY, "developers");
         assert!(
             check(signer, &proxy, CLIENT).is_err(),
-            "it speaks for all users"
+            "the front proxy can impersonate any user"
         );
     }
 }

@@ -11,7 +11,7 @@ pub(crate) fn precondition(meta: &ObjectMeta) -> Value {
     json!({"uid": meta.uid, "resourceVersion": meta.resource_version})
 }
 
-/// Applies a merge patch to an object if it has not changed since it was observed, and shows the result in the informer. Returns the
+/// Applies a merge patch to an object if it has not changed since it was observed, and records the result in the informer's cache. Returns the
 /// written object, or `None` if it does not exist any more.
 ///
 /// # Errors

@@ -107,7 +107,7 @@ async fn a_quota_counts_custom_resources_once_they_are_served() {
         move |q: &[Value]| q[0]["status"]["used"] == json!({"count/things.example.com": n})
     };
     let nothing = |q: &[Value]| q[0]["status"]["used"] == json!({});
-    fake.wait_for(quotas, "of an unknown resource", nothing)
+    fake.wait_for(quotas, "no usage of an unknown resource", nothing)
         .await;
     let spec = json!({
         "group": "example.com", "scope": "Namespaced", "names": {"plural": "things", "kind": "Thing"},

@@ -123,7 +123,7 @@ impl Forwarder {
         }
     }
 
-    /// Starts the query, or joins an identical query in flight. The query continues after all its requests have timed out, to fill the
+    /// Starts the query, or joins an identical query in flight. The query continues after its client requests have timed out, to fill the
     /// cache.
     fn start(self: &Arc<Self>, question: &Question) -> Result<InFlight, ForwardError> {
         let mut in_flight = self.in_flight.lock();

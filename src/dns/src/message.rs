@@ -1,4 +1,4 @@
-//! DNS messages: parsing requests, and encoding answers of the right form and size.
+//! Parses DNS requests, and builds and encodes answers within the size limits of UDP and TCP. No I/O.
 
 use hickory_proto::ProtoError;
 use hickory_proto::op::{

@@ -126,7 +126,7 @@ mod tests {
         assert!(file.resolvers().is_empty());
         std::fs::write(&path, "nameserver 192.0.2.1\n").expect("writable");
         assert_eq!(file.resolvers().len(), 1);
-        std::fs::remove_file(&path).expect("there");
+        std::fs::remove_file(&path).expect("the file exists");
         assert!(file.resolvers().is_empty());
     }
 }

@@ -1,4 +1,5 @@
-//! Serves DNS over UDP and TCP.
+//! [`Server`]: the state that the UDP and TCP listeners of the cluster DNS share, and the encoding and counting of answers. The socket
+//! I/O is in `udp` and `tcp`.
 
 mod tcp;
 mod udp;

@@ -80,7 +80,8 @@ impl TestObjects {
     }
 }
 
-/// Three Services: a normal one, a headless one with two ready endpoints and one unready endpoint, and one without endpoints.
+/// Four Services: `nginx` with a cluster IP, the headless `db` with two ready endpoints and one unready endpoint, the headless `empty`
+/// without endpoints, and the ExternalName `away`.
 fn objects() -> TestObjects {
     let port = json!([{"name": "sql", "protocol": "TCP", "port": 5432}]);
     TestObjects {
@@ -186,7 +187,7 @@ impl TestServer {
         over_udp(self.address(), &request(name, kind)).await
     }
 
-    /// The records that a name has.
+    /// The A records of a name, as text.
     async fn lookup(&self, name: &str) -> Vec<String> {
         data(&self.query(name, RecordType::A).await.answers)
     }

@@ -269,7 +269,7 @@ fn subject(text: &str) -> Value {
         Some(("account", namespace)) => {
             json!({"kind": "ServiceAccount", "serviceAccount": {"namespace": namespace, "name": "*"}})
         }
-        _ => panic!("{text} is no subject"),
+        _ => panic!("{text} is not a subject"),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Plans the leader's writes to FlowSchemas and PriorityLevelConfigurations: the default objects, and the condition `Dangling`. No I/O.
+//! Plans the writes to FlowSchemas and PriorityLevelConfigurations that the leader (the master that runs the controllers) makes: the
+//! default objects, and the condition `Dangling`. No I/O.
 //!
 //! If a default object has the annotation `apf.kubernetes.io/autoupdate-spec: "true"`, its spec is reset to the server's default; with
 //! `false` the operator's changes are kept. The specs of the mandatory objects are always reset.
@@ -93,7 +94,7 @@ fn dangling(schema: &Value, levels: &[&Value], now: &str) -> Option<Change> {
     let level = text(schema, &["spec", "priorityLevelConfiguration", "name"]);
     let prefix =
         format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
-    // A default level that is missing is created in the same round.
+    // A default level that is missing is created by the same plan.
     let exists = levels.iter().any(|l| name(l) == level) || defaults::has_level(level);
     let (status, reason, message) = if exists {
         ("False", "Found", format!("{prefix} and it exists"))

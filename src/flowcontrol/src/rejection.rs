@@ -10,9 +10,9 @@ const SECONDS_MAX: u32 = 32;
 pub enum RejectionReason {
     /// The priority level is at its concurrency limit, and has no queues.
     ConcurrencyLimit,
-    /// Its queue is full.
+    /// The request's queue is full.
     QueueFull,
-    /// It has waited too long.
+    /// The request has waited too long.
     TimeOut,
 }
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 pub struct RequestAttributes<'a> {
     /// The user.
     pub user: &'a UserInfo,
-    /// The verb, as the authorizer has it.
+    /// The verb that authorization uses, such as `list`.
     pub verb: &'a str,
     /// The requested resource or path.
     pub target: RequestTarget<'a>,

@@ -102,7 +102,7 @@ async fn measure() -> Result<(), Error> {
     let refused = gateway
         .apply(config(gateway_port, backend, certificate.clone()))
         .await;
-    assert!(refused.is_empty(), "a free port is taken");
+    assert!(refused.is_empty(), "the reserved port cannot be bound");
     let pid = std::fs::read_to_string(dir.join("gateway.pid"))?;
     let pid = pid.split(' ').next().unwrap_or_default().parse()?;
     println!("proxy     requests/s  requests/core-second   p50 µs   p99 µs");

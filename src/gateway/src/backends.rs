@@ -168,7 +168,7 @@ impl BackendRef {
 fn endpoints(port: &str, is_udp: bool, slices: &[Arc<EndpointSliceView>]) -> Vec<SocketAddr> {
     let select = |is_wanted: fn(&EndpointView) -> bool| {
         let mut found = BTreeSet::new();
-        // A name such as `127.0.0.1` is valid in a slice of names, and would lead requests to the node itself.
+        // In an FQDN slice `127.0.0.1` is a valid name, and would send requests to the node itself.
         for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
             let mut ports = slice.ports.iter();
             let number = ports.find(|p| {

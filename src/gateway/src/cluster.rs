@@ -1,5 +1,6 @@
 //! Watches Ingresses, Gateway API objects and the objects that they refer to, and keeps a [`GatewayPlan`] up to date with them: the proxy
-//! configuration that is computed from these objects. Both the gateway of each node and the controllers on the leader use this module.
+//! configuration that is computed from these objects. Both the gateway of each node and the controllers on the leader (the
+//! master that runs the controllers) use this module. It does not write to the API.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,6 @@
-//! Starts the gateway's controllers, which run on the leader. They install the Gateway API CRDs and the default classes, write the status
-//! of Ingresses, Gateways and routes, and record Events for Ingress settings that have no effect.
+//! Starts the controllers of the gateway, the built-in implementation of Ingress and the Gateway API. They run on the leading master, install
+//! the Gateway API CRDs and the default classes, write the status of Ingresses, Gateways and routes, and record Events for Ingress settings
+//! that have no effect.
 
 mod definitions;
 mod events;

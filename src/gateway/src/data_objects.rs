@@ -27,6 +27,7 @@ pub(crate) struct ReferencedObjects {
     tasks: Tasks,
     changes: Arc<ChangeTracker<Change>>,
     watched: BTreeMap<ObjectName, (Informer<SecretOrConfigMapView>, Tasks)>,
+    /// The last state of the objects beyond `WATCHES_MAX`, which are polled instead of watched.
     read: BTreeMap<ObjectName, ReferencedObjectState>,
 }
 

@@ -132,7 +132,7 @@ impl PlanObserver for NodeObserver {
     }
 
     async fn observe_idle(&mut self) {
-        // The proxy process and the annotation of an earlier agent may remain.
+        // The proxy process and the annotation from before a restart of this process may remain.
         if !self.is_applied {
             self.shared.proxy.apply(GatewayConfig::default()).await;
             self.shared.announcement.set(Vec::new());

@@ -218,7 +218,7 @@ impl Proxy {
     pub async fn drain(&self) {
         self.shared.is_draining.store(true, Ordering::Relaxed);
         self.shared.draining.cancel();
-        let all_slots = u32::try_from(CONNECTIONS_MAX).expect("it is far smaller");
+        let all_slots = u32::try_from(CONNECTIONS_MAX).expect("the limit fits in u32");
         // A timeout also completes the drain.
         let _ =
             tokio::time::timeout(DRAIN_TIMEOUT, self.shared.slots.acquire_many(all_slots)).await;

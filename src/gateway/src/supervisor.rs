@@ -1,4 +1,5 @@
-//! Runs in the node agent: starts and restarts the proxy as a separate process, and passes it sockets and configuration.
+//! Runs in the node agent (the node's main Kontiki process): starts and restarts the gateway's proxy as a separate process, and passes it
+//! sockets and configuration.
 //!
 //! Entry point: [`GatewayProxy`].
 //!

@@ -273,7 +273,7 @@ pub struct SecretOrConfigMapView {
     /// The object's data.
     #[serde(deserialize_with = "null_is_default")]
     pub data: BTreeMap<String, String>,
-    /// Whether `tls.key` fits `tls.crt`, once that was checked. The check takes a millisecond with RSA.
+    /// The cached result of checking that `tls.key` matches `tls.crt`. The check takes a millisecond with RSA.
     #[serde(skip)]
     pub(crate) key_pair_check: OnceLock<Result<(), String>>,
 }

@@ -1,4 +1,4 @@
-//! [`Links`]: the trait and types for the host's network links, addresses, routes and routing rules. `links/rt.rs` implements it with
+//! [`Links`]: the trait and types for the host's network links (interfaces), addresses, routes and routing rules. `links/rt.rs` implements it with
 //! rtnetlink, and `links/fake.rs` in memory.
 
 use std::net::IpAddr;

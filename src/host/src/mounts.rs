@@ -200,7 +200,7 @@ fn mount_without_swap(
         }
     }
     mount("")?;
-    // Only now it is certain that no other option was the invalid one.
+    // The mount has succeeded without `noswap`, so that option caused the `EINVAL`.
     is_refused.store(true, Ordering::Relaxed);
     Ok(())
 }

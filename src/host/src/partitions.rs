@@ -1,4 +1,5 @@
-//! Changes the size of a partition in the kernel while its disk is in use.
+//! Changes the size of a partition in the kernel while its disk is in use, with the ioctl `BLKPG`. The partition table on the disk is not
+//! written.
 
 use std::fs::File;
 use std::io;
@@ -50,7 +51,7 @@ pub fn resize(disk: &File, partition: u32, start_bytes: u64, length_bytes: u64) 
         length: size_of::<BlkpgPartition>() as i32,
         data: &raw const partition,
     };
-    // SAFETY: the call reads an `BlkpgArgument`, and through it the `BlkpgPartition`, which lives until the call returns.
+    // SAFETY: the call reads a `BlkpgArgument`, and through it the `BlkpgPartition`, which lives until the call returns.
     unsafe { ioctl(disk.as_fd(), Setter::<BLKPG, BlkpgArgument>::new(argument)) }?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! An in-memory implementation of the kernel's side, for tests without IPVS or root. It uses the same protocol and validates commands as
+//! An in-memory implementation of the kernel's IPVS, for tests without IPVS or root. It uses the same protocol and validates commands as
 //! Linux does, but forwards no packets.
 //!
 //! ```
@@ -11,7 +11,7 @@
 //! let dns = Service::new((Protocol::Udp, "10.96.0.10:53".parse()?), Scheduler::RR);
 //! ipvs.run(&Command::CreateService(dns.clone())).await?;
 //! assert_eq!(ipvs.services().await?[0].service, dns);
-//! assert_eq!(kernel.changes(), 1);
+//! assert_eq!(kernel.change_count(), 1);
 //! # Ok(())
 //! # }
 //! ```

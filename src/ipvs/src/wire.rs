@@ -1,4 +1,4 @@
-//! Encoding and decoding of netlink frames, generic netlink headers and attributes.
+//! Encoding and decoding of netlink messages (called frames here), generic netlink headers and attributes. No I/O.
 //!
 //! Numbers are in native byte order, except for addresses, ports and IPv4 netmasks, which are in network byte order.
 

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use anyhow::{Context, Result};
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// The most worker threads. Every thread holds memory.
+/// The maximum number of worker threads. Every thread uses memory.
 const THREADS_MAX: usize = 4;
 
 /// Returns the runtime, which the first call starts. It runs until the process exits.

@@ -1,4 +1,4 @@
-//! Reads the host properties that serve as defaults for options: hostname, addresses and the CNI plugin directory.
+//! Reads the host properties that serve as defaults for options: hostname, addresses and the CNI plugin directory. Changes nothing.
 
 use std::net::{IpAddr, UdpSocket};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Runs a master, a worker or both until a signal or a failed task stops the process.
+//! Runs a master (`kontiki server`), a worker (`kontiki agent`) or both (`kontiki up`) until a signal or a failed task stops the process.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

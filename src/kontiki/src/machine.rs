@@ -1,4 +1,6 @@
 //! `kontiki machine`: creates, validates and compares machine configs, and manages machines through their API ([`remote`]).
+//!
+//! A machine is a host that runs the node image, Kontiki's operating system. Its machine config is the YAML document that configures it.
 
 mod bootstrap;
 mod init;

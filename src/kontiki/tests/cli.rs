@@ -1,4 +1,4 @@
-//! Tests of the command line: output, exit codes and error messages.
+//! Tests of the command line: output, exit codes and error messages. They run the built `kontiki` binary, and start no cluster.
 
 use std::process::{Command, Output, Stdio};
 
@@ -27,7 +27,7 @@ fn refusal(args: &[&str]) -> String {
         args.extend(["--bind-address", "127.0.0.1", "--secure-port", "1"]);
     }
     let out = kontiki(&args);
-    assert!(!out.status.success(), "{args:?} was taken");
+    assert!(!out.status.success(), "{args:?} was accepted");
     String::from_utf8(out.stderr).expect("text")
 }
 

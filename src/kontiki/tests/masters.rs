@@ -168,7 +168,7 @@ async fn a_client_fails_over_to_another_master_without_a_new_list() {
     // The server waits this long for open requests.
     assert!(
         took < Duration::from_secs(3),
-        "watches do not hold it up: {took:?}"
+        "watches do not delay the shutdown: {took:?}"
     );
     at_b.create(known::configmaps(), "default", &configmap("two"))
         .await
@@ -246,13 +246,15 @@ async fn a_master_of_another_cluster_with_the_same_keys_is_not_used() {
         ..kontiki_client::Config::default()
     })
     .expect("a client");
-    let e = create(&kept, "two").await.expect_err("it is another");
+    let e = create(&kept, "two")
+        .await
+        .expect_err("the cluster ID differs");
     assert!(e.to_string().contains("master of another cluster"), "{e}");
     let at_other = Client::new(other.running.in_process.clone(), "test");
     let there = at_other.get::<Value>(known::configmaps(), "default", "two");
     assert!(
         there.await.is_err_and(|e| e.is_not_found()),
-        "nothing is done there"
+        "the other cluster received no write"
     );
     other.tasks.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Builds the CRI `ContainerConfig` with which the runtime creates a container.
+//! Builds the CRI `ContainerConfig` with which the runtime creates a container. It does not call the runtime.
 
 use std::collections::HashMap;
 use std::path::Path;

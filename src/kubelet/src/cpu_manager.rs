@@ -75,7 +75,7 @@ impl CpuManager {
 }
 
 impl CpuPool<'_> {
-    /// Returns topology hints for the sets of NUMA nodes that have `count` available CPUs. `machine` is the set of all NUMA nodes.
+    /// Returns topology hints for the sets of NUMA nodes that have `count` available CPUs.
     pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Vec<Hint> {
         let nodes_of = |cpus: &CpuSet| cpus.iter().map(|c| self.topology.numa_node(*c)).collect();
         let units = ResourceNumaAffinity {

@@ -122,7 +122,7 @@ pub(crate) struct DeviceManager {
 }
 
 impl DeviceManager {
-    /// Creates a manager. `known` are the resources from before the kubelet's restart, whose plugins are expected to register again.
+    /// Creates a manager. `previous_resources` are the resources from before the kubelet's restart, whose plugins are expected to register again.
     pub(crate) fn new(root_dir: &Path, known: BTreeSet<String>, tasks: &Tasks) -> DeviceManager {
         let resources = known
             .into_iter()

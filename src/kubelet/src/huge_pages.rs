@@ -14,10 +14,10 @@ use crate::cri::v1 as cri;
 use crate::pod::resources::pod_request;
 use crate::pod::{Container, Pod, Resources};
 
-/// The medium of `emptyDir` volumes, which `-SIZE` can follow.
+/// The medium of `emptyDir` volumes with huge pages. It can have the suffix `-SIZE`.
 pub(crate) const MEDIUM: &str = "HugePages";
 
-/// The bytes in each pool of the kernel, by the bytes of a page.
+/// The bytes in each pool of the kernel, keyed by the page size in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HugePagePools(pub(crate) BTreeMap<i64, i64>);
 
@@ -36,7 +36,7 @@ fn resources_of(pod: &Pod) -> impl Iterator<Item = &Resources> {
     container_resources.chain(&pod.spec.resources)
 }
 
-/// The bytes that a pod requests, by the bytes of a page. Requests equal limits.
+/// The bytes that a pod requests, keyed by the page size in bytes. Requests equal limits.
 pub(crate) fn requests(pod: &Pod) -> BTreeMap<i64, i64> {
     let names: BTreeSet<&String> = resources_of(pod).flat_map(|r| r.limits.keys()).collect();
     let requests = names.into_iter().filter_map(|name| {
@@ -99,7 +99,7 @@ impl HugePagePools {
         filled.map(|(page_bytes, _)| *page_bytes)
     }
 
-    /// The limits of a pod's control group in bytes, by the bytes of a page: 0 for pages that it does not request.
+    /// The limits of a pod's control group in bytes, keyed by the page size in bytes: 0 for pages that it does not request.
     pub(crate) fn pod_limits(&self, pod: &Pod) -> BTreeMap<u64, u64> {
         let requests = requests(pod);
         let limit = |size: i64| requests.get(&size).map_or(0, |bytes| bytes.unsigned_abs());

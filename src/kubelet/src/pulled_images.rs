@@ -227,7 +227,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let images = PulledImages::open(dir.path());
         let present: BTreeSet<String> = ["a".to_owned()].into();
-        assert!(images.allows("a", WEB, &[]), "the user has loaded it");
+        assert!(images.allows("a", WEB, &[]), "the image is preloaded");
         let pull = images.begin_pull(WEB);
         pull.finish("a", &pod_credentials("secret"), &present);
 
@@ -247,7 +247,10 @@ mod tests {
         assert!(!images.allows("a", copy, &[pod_credentials("secret")]));
         let pull = images.begin_pull(WEB);
         pull.finish("a", &PullCredentials::None, &present);
-        assert!(images.allows("a", WEB, &[]), "anyone can pull it");
+        assert!(
+            images.allows("a", WEB, &[]),
+            "the image was pulled without credentials"
+        );
     }
 
     #[test]
@@ -258,9 +261,15 @@ mod tests {
         let images = PulledImages::open(dir.path());
         assert!(!images.allows("a", WEB, &[pod_credentials("secret")]));
         drop(images.begin_pull(WEB));
-        assert!(!images.allows("a", WEB, &[]), "it is still not known");
+        assert!(
+            !images.allows("a", WEB, &[]),
+            "the interrupted pull is still on record"
+        );
         images.clear_interrupted_pull(WEB);
-        assert!(images.allows("a", WEB, &[]), "the user has loaded it since");
+        assert!(
+            images.allows("a", WEB, &[]),
+            "the image counts as preloaded again"
+        );
         drop(images.begin_pull(WEB));
         assert!(
             images.allows("a", WEB, &[]),

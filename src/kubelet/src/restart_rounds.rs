@@ -1,5 +1,5 @@
 //! The restart rule action `RestartAllContainers`: the exit of one container restarts all containers of its pod in the same sandbox, beginning
-//! with the init containers.
+//! with the init containers. No I/O.
 //!
 //! Each container has the number of its *round* in an annotation, and a matching exit begins the next round. So the runtime has the whole state:
 //! a restart goes on after a restart of the kubelet and without the API, and the previous containers keep their logs.
@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use crate::pod::{Container, Pod, RestartRule};
 use crate::runtime_status::{ContainerState, ContainerStatus, PodRuntimeStatus, RestartReason};
 
-/// Whether a container of the pod has such a rule.
+/// Whether a container of the pod has a `RestartAllContainers` rule.
 pub(crate) fn has_restart_all_rule(pod: &Pod) -> bool {
     let mut rules = pod.all_containers().flat_map(|c| &c.restart_policy_rules);
     rules.any(RestartRule::restarts_all_containers)
@@ -63,7 +63,7 @@ fn ends_round(pod: &Pod, observed: &PodRuntimeStatus, status: &ContainerStatus) 
     })
 }
 
-/// When the pod completed in a round: its containers had exited for good, or an init container had failed for good.
+/// When the pod completed in a round: all containers had exited, or an init container had failed, without a restart to come.
 fn completed_at(pod: &Pod, observed: &PodRuntimeStatus, round: u32) -> Option<Timestamp> {
     let final_exit = |c: &Container| {
         let latest = observed.latest(&c.name).filter(|s| s.round == round)?;

@@ -91,7 +91,7 @@ pub struct ContainerStatus {
     pub grace_seconds: i64,
     /// Set if the kubelet has stopped the container in order to restart it.
     pub restart: Option<RestartReason>,
-    /// How often the restart rule `RestartAllContainers` had restarted the pod before this container was created.
+    /// The restart round: how often the restart rule `RestartAllContainers` had restarted the pod before this container was created.
     pub round: u32,
     /// Whether that rule has been triggered since this container was created, so that the container has to be replaced, or has been.
     pub is_from_earlier_restart_round: bool,

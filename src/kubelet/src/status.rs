@@ -1,4 +1,6 @@
 //! Computes the status of a pod from its state on the node: a pure function.
+//!
+//! A container has vanished if the last written status lists it and the runtime no longer has it.
 
 use std::collections::HashMap;
 

@@ -17,7 +17,7 @@ const MESSAGE_BYTES_MAX: u64 = 4096;
 const LOG_BYTES_MAX: u64 = 2048;
 const LOG_LINES_MAX: usize = 80;
 
-/// Adds the messages of newly exited containers to `known`, by container id.
+/// Adds the messages of newly exited containers to `messages`, by container id.
 pub fn read(
     pod: &Pod,
     observed: &PodRuntimeStatus,
@@ -67,7 +67,7 @@ pub fn read(
 
 fn tail(path: &Path, bytes_max: u64) -> Vec<u8> {
     let read = || -> std::io::Result<Vec<u8>> {
-        // A pod can mount a FIFO or a device of one of its volumes at the path of the message. Opening it could block for good.
+        // A pod can mount a FIFO or a device of one of its volumes at the path of the message. Opening it could block forever.
         if !path.is_file() {
             return Ok(Vec::new());
         }

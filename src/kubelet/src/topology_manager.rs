@@ -110,7 +110,7 @@ pub(crate) fn merge(
         let combined = merged.iter().flat_map(|a| hints.iter().map(|b| a.and(*b)));
         merged = combined.filter(|h| h.width() != Some(0)).collect();
     }
-    // Without a preferred combination, the best is as wide as the most demanding resource needs.
+    // Without a preferred combination, the best hint has as many NUMA nodes as the most demanding resource needs.
     let narrowest = |hints: &Vec<Hint>| hints.iter().filter_map(Hint::width).min();
     let needed = resources.iter().filter_map(narrowest).max().unwrap_or(0);
     let rank = |h: &Hint| {

@@ -278,7 +278,7 @@ impl Volumes {
         self.csi.clone()
     }
 
-    /// Starts to serve the volumes of CSI drivers, to remove orphaned views of images and to measure the usage of volumes.
+    /// Starts to serve the volumes of CSI drivers, to remove orphaned snapshots of image volumes and to measure the usage of volumes.
     pub(crate) fn start(&self, metrics: &Metrics, tasks: &Tasks) {
         self.csi.start(tasks);
         self.image.start(tasks);
@@ -538,7 +538,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Drops cached tokens of a finished pod.
+    /// Drops the cached tokens and the SELinux relabelling rules of a finished pod.
     pub fn forget(&self, uid: &str) {
         self.projected.forget(uid);
         self.claim_relabelling.forget(uid);

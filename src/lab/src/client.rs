@@ -1,5 +1,5 @@
 //! [`Lab`]: the client of a running lab (a local test cluster), for the CLI and for tests. It sends requests to the Unix socket of the
-//! lab's supervisor.
+//! lab's supervisor, the process that runs the nodes.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;

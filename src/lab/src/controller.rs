@@ -1,5 +1,5 @@
 //! Executes the requests to the supervisor of a lab (a local test cluster), one at a time: starts and kills nodes, injects and removes
-//! faults, and writes the lab's configuration and kubeconfig.
+//! faults, and writes the lab's configuration and kubeconfig. Fake nodes are real kubelets with an in-memory container runtime.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! The disk of a node in a lab (a local test cluster): an image file with its own file system, so that each disk can be filled, slowed down
-//! or cut from power.
+//! or lose its unsynced writes in a simulated power failure.
 
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;

@@ -1,4 +1,5 @@
 //! Removes a lab (a local test cluster): its processes, cgroups and files. Other files in its directory are kept.
+//! The supervisor is the process that runs the lab's nodes.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

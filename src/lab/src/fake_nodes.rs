@@ -134,7 +134,7 @@ pub(crate) async fn wait_ready<F: Future<Output = bool>>(
                 log(dir).display()
             )));
         }
-        // A list of thousands of nodes takes CPU time from their start.
+        // Listing thousands of nodes costs CPU time that they need to start, so more nodes are polled less often.
         tokio::time::sleep(POLL_INTERVAL * count.div_ceil(NODES_PER_PROCESS)).await;
     }
 }

@@ -4,7 +4,7 @@
 //! Entry points: [`up`] starts a lab, [`Lab`] is the client of a running lab, [`down`] removes it. [`supervise`] and [`run_node`] are the
 //! main functions of a lab's processes.
 //!
-//! The supervisor is PID 1 of a PID namespace. Its children, the init processes of the nodes, are PID 1 of nested namespaces. Links, mounts
+//! The supervisor runs the nodes, and is PID 1 of a PID namespace. Its children, their init processes, are PID 1 of nested namespaces. Links, mounts
 //! and loop devices belong to the namespaces, so killing an init process simulates a power failure of its node, and killing the supervisor
 //! leaves only files.
 //!

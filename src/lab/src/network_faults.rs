@@ -1,4 +1,5 @@
-//! Describes the injected network faults of a node in a lab (a local test cluster), for its status. No I/O.
+//! Describes the injected network faults of a node in a lab (a local test cluster), for its status. A cut is an injected network partition.
+//! No I/O.
 
 use crate::switch::DroppedFrames;
 use crate::topology::NodeConfig;

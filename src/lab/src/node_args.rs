@@ -14,7 +14,7 @@ const LARGE_CLUSTER_CIDR: &str = "10.224.0.0/11";
 
 /// The arguments for a node that creates the cluster, or has already joined. `common` is the result of [`common_args`].
 pub(crate) fn run_args(node: &NodeConfig, common: &[String]) -> Vec<String> {
-    // The command line calls a master a server, and a worker that has joined an agent.
+    // `kontiki server` runs a master, and `kontiki agent` a worker that has joined.
     let command = match node.role {
         NodeRole::Master => "server",
         NodeRole::Worker => "agent",

@@ -1,5 +1,5 @@
 //! The init process of a node in a lab (a local test cluster): mounts the file systems, configures the network link, and runs and restarts
-//! `kontiki` (here called the program).
+//! `kontiki` (here called the program). The supervisor is its parent process, which runs all nodes of the lab.
 
 use std::io::{BufRead, Write};
 
@@ -109,7 +109,7 @@ fn file_systems(spec: &NodeSpec) -> Result<(), Error> {
             upper.display(),
             work.display()
         );
-        let options = std::ffi::CString::new(options).expect("paths of our own have no NUL");
+        let options = std::ffi::CString::new(options).expect("the paths are constants without NUL");
         mount(
             "overlay",
             &*target,

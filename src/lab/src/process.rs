@@ -169,7 +169,7 @@ mod tests {
         let mut earlier = identity.clone();
         earlier.started_ticks -= 1;
         assert!(earlier.open().is_none());
-        let process = identity.open().expect("it is the one");
+        let process = identity.open().expect("the identity matches");
         assert_eq!(children(std::process::id()), [child.id()]);
         assert_eq!(command_name(child.id()).as_deref(), Some("sleep"));
         process.signal(Signal::KILL);

@@ -1,5 +1,5 @@
 //! The messages on the supervisor's socket in a lab (a local test cluster): one request for each connection, then progress messages and a
-//! final response, all as lines of JSON. No I/O.
+//! final response, all as lines of JSON. The supervisor is the process that runs the lab's nodes. No I/O.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,7 @@ pub(crate) enum LabRequest {
     Restart {
         node: String,
     },
+    /// Kills the node and removes its disk.
     Wipe {
         node: String,
     },
@@ -42,6 +43,7 @@ pub(crate) enum LabRequest {
     Resume {
         node: String,
     },
+    /// Drops packets between the node and the nodes in `from`, or all other nodes if `from` is empty.
     Cut {
         node: String,
         from: Vec<String>,
@@ -54,10 +56,11 @@ pub(crate) enum LabRequest {
     FillDisk {
         node: String,
     },
+    /// Removes all faults of the node, or of all nodes, and starts killed nodes.
     Heal {
         node: Option<String>,
     },
-    /// Waits until the node, or all nodes, are ready.
+    /// Waits until the node, or all nodes, are ready; `seconds` is the timeout.
     Ready {
         node: Option<String>,
         seconds: u64,
@@ -130,7 +133,7 @@ pub struct LabNodeStatus {
     pub leader: bool,
     /// The Raft role of a master, as `voter`; `removed` if the node does not belong to the cluster any more; empty if it is not known.
     pub vote: String,
-    /// The injected faults, such as `cut (both)`.
+    /// The injected faults, such as `cut (both)` for a network partition in both directions.
     pub faults: Vec<String>,
     /// The PID of its init process in the supervisor's PID namespace.
     pub pid: Option<u32>,

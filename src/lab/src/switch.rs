@@ -1,5 +1,5 @@
 //! Sets up the network of a lab (a local test cluster): a bridge in the supervisor's network namespace, a veth pair to each node, and
-//! nftables rules for partitions.
+//! nftables rules for partitions. The supervisor is the process that runs the nodes.
 
 use std::collections::BTreeSet;
 

@@ -146,7 +146,8 @@ mod tests {
 
     #[test]
     fn names_addresses_and_ports_are_unique() {
-        let all = node_configs(MASTERS_MAX, WORKERS_MAX, IpFamily::V6.into()).expect("the most");
+        let all = node_configs(MASTERS_MAX, WORKERS_MAX, IpFamily::V6.into())
+            .expect("the largest lab is valid");
         let mut seen: Vec<String> = all.iter().map(|m| m.address.to_string()).collect();
         seen.extend(all.iter().map(|m| m.name.clone()));
         seen.extend(all.iter().map(NodeConfig::switch_port));

@@ -1,5 +1,5 @@
 //! The boot loader entries on a machine's disk, in the format of the Boot Loader Specification. The image contains the first
-//! entry, and machines write their own.
+//! entry, and machines write further ones. No I/O.
 //!
 //! | entry | what it boots |
 //! |---|---|
@@ -12,7 +12,7 @@ use crate::launch::KERNEL_ARGUMENTS;
 pub const ENTRIES_DIR: &str = "loader/entries";
 /// The file of the default entry.
 pub const DEFAULT_ENTRY: &str = "kontiki.conf";
-/// The file of the entry on trial: it boots a new version once after an upgrade, until that version is committed as the default. `+1` is
+/// The file of the trial entry: it boots a new version once after an upgrade, until that version is committed as the default. `+1` is
 /// the one attempt left; the boot loader renames the file to count it, and [`TRIAL_PREFIX`] stays.
 pub const TRIAL_ENTRY: &str = "next+1.conf";
 /// The prefix of the trial entry's file name, which does not depend on its boot counters.

@@ -22,7 +22,7 @@ pub enum RequiredAction {
     Restart,
     /// Reboot the machine.
     Reboot,
-    /// Reset the machine, which then joins as a new node.
+    /// Reset the machine, which erases its state. It then joins as a new node.
     Reset,
     /// Create a new cluster: the field has the same value on all machines of a cluster and never changes.
     NewCluster,

@@ -217,7 +217,7 @@ mod tests {
                 "HTTP/1.0 200 OK\r\n\r\nip-10-0-0-7.eu-central-1.compute.internal",
             ],
         );
-        let found = found.expect("answered").expect("there");
+        let found = found.expect("answered").expect("there is user data");
         assert_eq!(found.text, b"kind: MachineConfig\r\n\r\n");
         assert_eq!(found.host_name.as_deref(), Some("ip-10-0-0-7"));
         assert!(

@@ -154,7 +154,7 @@ fn the_examples_of_the_page_are_valid() {
     let mut examples = text.split("```yaml\n").skip(1).peekable();
     assert!(examples.peek().is_some());
     for example in examples {
-        let example = example.split("```").next().expect("an end");
+        let example = example.split("```").next().expect("a closing fence");
         crate::parse(example).unwrap_or_else(|e| panic!("{example}\n{e}"));
     }
 }

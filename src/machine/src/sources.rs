@@ -1,9 +1,9 @@
-//! The sources of the machine config of a machine that boots.
+//! Finds the machine config of a booting machine among its possible sources. Only reads files, through [`VolumeFiles`].
 //!
 //! | source | contents |
 //! |---|---|
 //! | the kernel's command line | `kontiki.config=` and a document without secrets in base64 (URL-safe); single fields, see [`ARGUMENTS`] |
-//! | the ESP | the file `kontiki.yaml` |
+//! | the EFI system partition (ESP) | the file `kontiki.yaml` |
 //! | a volume labelled `cidata` (NoCloud) | `user-data`; the machine's name in `meta-data` |
 //! | a volume labelled `config-2` (config drive) | `openstack/latest/user_data`; the name in `openstack/latest/meta_data.json` |
 //! | the cloud's metadata service | see [`crate::metadata`] |

@@ -1,5 +1,5 @@
 //! Versions of the machine config. Old versions stay supported: an upgraded machine still has the document that it was installed
-//! with.
+//! with. No I/O.
 //!
 //! To add a version, add it to [`VERSIONS`], put the migration into the entry before it, and keep a golden file in
 //! `tests/golden`.

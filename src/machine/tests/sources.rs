@@ -1,4 +1,4 @@
-//! Tests of resolving the machine config from volumes and from the kernel's command line.
+//! Tests of resolving the machine config from volumes and from the kernel's command line. ESP is the EFI system partition.
 
 use std::collections::BTreeMap;
 

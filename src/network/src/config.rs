@@ -8,7 +8,7 @@ use kontiki_base::{DualStack, HasIpFamily, IpFamily};
 
 use crate::mode::NetworkMode;
 
-/// The addresses of one family.
+/// The addresses of one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NetworkFamily {
     /// The node's address, for traffic between nodes.

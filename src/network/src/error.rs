@@ -41,7 +41,7 @@ pub enum NetworkError {
     #[error(
         "the pod MTU cannot be {requested} bytes: over {link} it must be at least {mtu_min} and at most {mtu_max} in mode {mode}"
     )]
-    #[allow(missing_docs, reason = "the message says them")]
+    #[allow(missing_docs, reason = "the error message explains the fields")]
     Mtu {
         requested: u32,
         link: String,

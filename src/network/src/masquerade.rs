@@ -1,5 +1,6 @@
 //! Generates the commands for the masquerading nftables table of one address family: pod packets that leave the cluster get the node's
 //! address. Tunnel packets are excluded from connection tracking, because the connections inside them are tracked, and pods cannot send any.
+//! No I/O.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

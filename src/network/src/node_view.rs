@@ -1,4 +1,4 @@
-//! The fields of Nodes and EndpointSlices that the pod network reads, and the annotations that it writes.
+//! The fields of Nodes and EndpointSlices that the pod network reads, and the annotations that it writes. No I/O.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

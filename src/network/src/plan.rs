@@ -1,4 +1,5 @@
-//! Computes the desired routes, rules and VXLAN entries of this node for one address family, from the list of all nodes. No I/O.
+//! Computes the desired routes, rules and VXLAN entries of this node for one address family, from the list of all nodes. The underlay
+//! is the host's link that carries the traffic between nodes. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

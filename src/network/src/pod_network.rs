@@ -1,5 +1,5 @@
 //! The reconcile loop of the pod network. It watches Nodes, updates links, routes, nftables and the CNI configuration, and annotates the
-//! local Node.
+//! local Node. An underlay is the host's link that carries the traffic between nodes in one IP family.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

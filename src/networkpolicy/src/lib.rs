@@ -10,7 +10,7 @@
 //! - Without policies there is no table, and pods are not watched.
 //! - As long as the table exists, the traffic of a local pod that is not in the plan yet is dropped. [`NetworkPolicies::admit_pod`] returns
 //!   when the policies of a new pod are enforced; its containers start after that.
-//! - Fail static: the table stays in the kernel when the process stops, and the next process replaces it in one transaction.
+//! - The table stays in the kernel when the process stops, and the next process replaces it in one transaction.
 //! - Traffic between a pod and its own node always passes.
 
 mod config;

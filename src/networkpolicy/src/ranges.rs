@@ -50,7 +50,7 @@ impl Ranges {
             while holes.0.get(next_hole).is_some_and(|hole| hole.1 < first) {
                 next_hole += 1;
             }
-            // The last of these holes can reach into the next range.
+            // The last of these excluded ranges can also overlap the next range.
             let mut has_remainder = true;
             for hole in holes.0[next_hole..].iter().take_while(|h| h.0 <= last) {
                 if hole.0 > first {

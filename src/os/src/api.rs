@@ -1,4 +1,4 @@
-//! The machine API: a gRPC service for administering a machine that runs the node image, with or without a cluster.
+//! The machine API: a gRPC service for administering a machine that runs the node image (Kontiki's bootable OS), with or without a cluster.
 //!
 //! Entry points: [`serve`] on the machine, [`MachineClient::connect`] for administrators. Both sides authenticate with certificates of the
 //! cluster's CA: the machine's comes from its config, the administrator's from the kubeconfig. `proto/machine.proto` defines the calls.

@@ -234,7 +234,7 @@ mod tests {
         fn default_slot(&self) -> Slot {
             let text =
                 fs::read_to_string(self.booted(Slot::A).entry(DEFAULT_ENTRY)).expect("there");
-            BootEntry::read(&text).expect("ours").slot
+            BootEntry::read(&text).expect("a valid entry").slot
         }
     }
 

@@ -1,4 +1,4 @@
-//! The operating system of the node image, from the kernel's first process to a running node.
+//! The node image, Kontiki's bootable operating system: everything from the kernel's first process to a running node.
 //!
 //! [`pid1`] is PID 1. Everything that can fail runs in one child process, which it restarts. That child loads [`kernel_modules`], finds the
 //! machine config on its [`config_volumes`], mounts the [`state_disk`], sets the machine's [`identity`], [`network`] and [`clock`], runs

@@ -123,7 +123,12 @@ mod tests {
             let mut shell = Command::new("sh");
             shell.args(["-c", script]).arg(disk.path()).output()
         };
-        assert!(sfdisk(script).expect("Debian has it").status.success());
+        assert!(
+            sfdisk(script)
+                .expect("sfdisk is installed")
+                .status
+                .success()
+        );
         let grown = |number| extend_last(disk.path(), number).expect("a table");
         assert_eq!(grown(2), None, "there is no free space");
         disk.as_file().set_len(64 << 20).expect("sized");
@@ -133,7 +138,7 @@ mod tests {
         // The space reserved for the backup table matches the space before the first partition.
         assert_eq!(first + bytes, (64 << 20) - (2048 - 1) * 512);
         assert_eq!(grown(2), None, "there is no free space left");
-        let checked = sfdisk("/sbin/sfdisk --verify \"$0\"").expect("Debian has it");
+        let checked = sfdisk("/sbin/sfdisk --verify \"$0\"").expect("sfdisk is installed");
         let text = String::from_utf8_lossy(&checked.stdout);
         assert!(
             checked.status.success() && text.contains("No errors"),

@@ -63,7 +63,7 @@ pub enum StateDiskError {
     /// The partition could not be enlarged.
     #[error(transparent)]
     Partition(#[from] GrowError),
-    /// The disk has foreign contents.
+    /// The disk is neither empty nor an ext4 file system.
     #[error("the disk {} has foreign contents; to use it as the state disk, overwrite its first MiB with zeros and reboot", .0.display())]
     Foreign(PathBuf),
     /// The disk cannot be read.

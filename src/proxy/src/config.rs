@@ -40,7 +40,7 @@ impl FromStr for ProxyMode {
     }
 }
 
-/// The addresses of one family.
+/// The addresses of one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProxyFamily {
     /// The node's address: the source of its own connections to Services.

@@ -7,7 +7,7 @@
 //! Invariants:
 //! - A packet to the Service range that matches no Service is rejected on this node and never forwarded, from before the first Service is
 //!   programmed until after the last is removed. The rule for that exists when [`Proxy::start`] returns.
-//! - Fail static: programmed Services stay in the kernel when the process stops, and the next one adopts them without a gap. Only
+//! - Programmed Services stay in the kernel when the process stops, and the next one adopts them without a gap. Only
 //!   [`cleanup`] removes them.
 //! - The cost of a change depends on the Services that it affects, and not on the number of all Services.
 //! - The plan is a pure function of API objects, and independent of the backend. Backends do not use the API.

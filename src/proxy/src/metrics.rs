@@ -1,4 +1,5 @@
-//! The service proxy's Prometheus metrics, with the names that kube-proxy uses.
+//! The service proxy's Prometheus metrics, with the names that kube-proxy uses. A frontend is an address and port of a Service, and a
+//! route is its forwarding rule.
 
 use std::sync::Arc;
 
@@ -145,7 +146,7 @@ impl ProxyMetrics {
         family.get_or_create(&[("code", status.to_string())]).inc();
     }
 
-    /// Resets the number of frontends that drop packets, for an empty plan.
+    /// Resets the number of frontends that drop packets to 0, before the first routes are computed.
     pub(crate) fn reset_no_local_endpoints_gauge(&self, family: IpFamily) {
         for policy in ["internal", "external"] {
             self.dropping(family, policy).set(0);

@@ -35,7 +35,7 @@ pub struct Proxy {
 
 impl Proxy {
     /// Starts the proxy. When this returns, packets to unknown Services are rejected, Services that an earlier process has programmed still
-    /// work, and the node has its local Service addresses. Everything else is programmed once the API server responds.
+    /// work, and the addresses in `local_vips` are assigned. Everything else is programmed once the API server responds.
     ///
     /// # Errors
     /// A listen address is in use, and nothing was changed; or rules or links cannot be changed.

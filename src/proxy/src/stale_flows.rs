@@ -1,5 +1,5 @@
 //! Finds the UDP conntrack flows that changes of Services have made stale, because the kernel would keep translating them to the old
-//! endpoint. No I/O.
+//! endpoint. No I/O. The plan has a route (forwarding rule) for each frontend (address and port of a Service).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -69,11 +69,14 @@ async fn failed_updates_are_retried_and_removed_rules_restored() {
         .nft
         .run("delete table ip kontiki-proxy")
         .await
-        .expect("as another program might");
+        .expect("the table is deleted, as by another program");
     until(|| refused("198.51.100.2")).await;
     tasks.stop().await;
     assert_eq!(tasks.failed(), None);
-    assert!(refused("198.51.100.2"), "what is programmed stays");
+    assert!(
+        refused("198.51.100.2"),
+        "the rules stay after the proxy has stopped"
+    );
 }
 
 #[tokio::test]
@@ -88,7 +91,7 @@ async fn the_proxy_does_not_start_if_it_cannot_reject_packets() {
             .await
             .expect("works")
             .is_none(),
-        "no route either"
+        "the Service interface and its route are not created either"
     );
     tasks.stop().await;
 }
@@ -96,7 +99,7 @@ async fn the_proxy_does_not_start_if_it_cannot_reject_packets() {
 #[tokio::test(start_paused = true)]
 async fn a_health_check_port_in_use_is_opened_later() {
     let taken = std::net::TcpListener::bind("0.0.0.0:0").expect("a free port");
-    let port = taken.local_addr().expect("it has one").port();
+    let port = taken.local_addr().expect("a local address").port();
     let (host, _) = HostNetwork::fake();
     let (api, tasks) = (FakeApi::default(), Tasks::default());
     api.put(

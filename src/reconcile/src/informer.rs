@@ -109,7 +109,7 @@ impl Progress {
     }
 }
 
-/// A cache of a resource's objects, with indexes and event handlers. Clones share the same cache. The token is that of
+/// A cache of a resource's objects, with indexes and event handlers. Clones share the same cache. The token is set by
 /// [`Informer::handlers_until`].
 pub struct Informer<V>(Arc<Inner<V>>, Option<CancellationToken>);
 

@@ -1,4 +1,4 @@
-//! The validation of `metav1.Condition`, with upstream's messages.
+//! The validation of `metav1.Condition`, with upstream's messages. Part of the API server; no I/O.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! Warnings for the use of deprecated node labels.
+//! Warnings for the use of deprecated node labels. Part of the API server; no I/O.
 
 use kontiki_api::field::Path;
 use kontiki_api::object::{list, text};

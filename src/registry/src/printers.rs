@@ -1,4 +1,4 @@
-//! Columns and cells of tables that several kinds share.
+//! Columns and cells of tables that several kinds share. Part of the API server; no I/O.
 
 use std::borrow::Cow;
 

@@ -37,7 +37,7 @@ pub(crate) fn with(objects: &FakeObjectReader) -> Context<'_> {
     }
 }
 
-/// The fields of the errors.
+/// The field paths of the errors.
 pub(crate) fn fields(errors: &[Error]) -> Vec<String> {
     errors.iter().map(|e| e.field.clone()).collect()
 }

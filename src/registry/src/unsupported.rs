@@ -9,9 +9,9 @@ use serde_json::Value;
 /// A kind or field that has no effect yet, with a text about the consequence for the user.
 #[derive(Clone, Copy, Debug)]
 pub enum Unsupported {
-    /// All objects of the kind.
+    /// All objects of the kind; the text is the warning.
     Kind(&'static str),
-    /// The field at this path; `*` stands for every item of a list.
+    /// The field at this path, and the warning; `*` in the path stands for every item of a list.
     Field(&'static [&'static str], &'static str),
 }
 

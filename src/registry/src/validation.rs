@@ -1,4 +1,4 @@
-//! Validation that several kinds share, with the messages of Kubernetes.
+//! Validation that several kinds share, with the messages of Kubernetes. Part of the API server; no I/O.
 
 use std::net::IpAddr;
 

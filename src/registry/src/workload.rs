@@ -1,4 +1,4 @@
-//! Validation that all workload kinds share: selectors, pod templates and status counts.
+//! Validation that all workload kinds share: selectors, pod templates and status counts. Part of the API server; no I/O.
 
 use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_api::labels::LabelSelector;

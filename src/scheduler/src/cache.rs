@@ -49,7 +49,7 @@ pub struct NodeInfo {
     pub pods: Vec<Arc<Pod>>,
     /// The sum of the pods' requests.
     pub requested: Resources,
-    /// The sum of the pods' CPU requests for scoring, in thousandths. A container without a request counts with a default.
+    /// The sum of the pods' CPU requests for scoring, in millicores. A container without a request counts with a default.
     pub non_zero_milli_cpu: i64,
     /// The sum of the pods' memory requests for scoring, in bytes. A container without a request counts with a default.
     pub non_zero_memory_bytes: i64,

@@ -20,7 +20,7 @@ pub struct ExtendedRequest {
 
 impl ExtendedRequest {
     /// Collects the extended requests of a pod's containers. Each container is given by its name, its requests and whether it is
-    /// short-lived.
+    /// an init container that exits before the next container starts.
     pub fn from_containers<'a>(
         containers: impl Iterator<Item = (&'a str, &'a ResourceList, bool)>,
     ) -> Vec<ExtendedRequest> {

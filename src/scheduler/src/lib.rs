@@ -165,7 +165,7 @@ impl Scheduler {
     ) -> Scheduler {
         let client = Client::new(api.clone(), "kube-scheduler");
         let clock = config.clock.clone();
-        // The empty text is the host of the events' source: the scheduler names none.
+        // The empty string is `source.host` of the Events, which the scheduler does not set.
         let recorder = EventRecorder::start(
             tasks,
             client.clone(),

@@ -507,7 +507,7 @@ mod tests {
                 .label_selector
                 .0
                 .matches(&pod.metadata.labels),
-            "no selector matches nothing"
+            "a missing selector matches no pod"
         );
     }
 

@@ -97,7 +97,7 @@ impl Resources {
             || self.extended.keys().any(|k| free.extended.contains_key(k))
     }
 
-    /// Limits each amount to what no node has (a pebibyte), so that the sums for a node cannot overflow.
+    /// Caps each amount at 2^50, which is more than any node has, so that the sums for a node cannot overflow.
     #[must_use]
     pub fn capped(mut self) -> Resources {
         let standard = [
@@ -203,16 +203,20 @@ mod tests {
             500,
             "an init container runs alone"
         );
-        assert_eq!(total(&[100], &[(50, true)]), 150, "a sidecar runs beside");
+        assert_eq!(
+            total(&[100], &[(50, true)]),
+            150,
+            "a sidecar runs with the containers"
+        );
         assert_eq!(
             total(&[100], &[(50, true), (200, false)]),
             250,
-            "and beside later init containers"
+            "a sidecar runs with later init containers"
         );
         assert_eq!(
             total(&[100], &[(200, false), (50, true)]),
             200,
-            "but not beside earlier ones"
+            "a sidecar does not run with earlier init containers"
         );
     }
 

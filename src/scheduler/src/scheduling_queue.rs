@@ -394,7 +394,7 @@ mod tests {
         assert_eq!(q.next_due(), Some(later + UNSCHEDULABLE_TIMEOUT));
         assert!(
             pop(&mut q, later + UNSCHEDULABLE_TIMEOUT).is_some(),
-            "it is retried without an event"
+            "the pod is retried without an event"
         );
     }
 
@@ -419,7 +419,7 @@ mod tests {
         assert_eq!(
             pop(&mut q, now),
             None,
-            "the backoff after an error is observed"
+            "the pod waits for its backoff after an error"
         );
         assert!(pop(&mut q, now + BACKOFF_INITIAL).is_some());
     }
@@ -468,7 +468,7 @@ mod tests {
         assert_eq!(
             q.pending_pods(),
             (0, 1, 0),
-            "it has changed during the attempt"
+            "the pod has changed during the attempt"
         );
     }
 

@@ -227,7 +227,8 @@ mod tests {
         let nodes = [("a", &tainted), ("b", &tainted), ("c", &json!({}))];
         let nodes = nodes.map(|(n, spec)| node(n, &json!({}), spec));
         let (c, mut search) = (cluster(nodes.into(), vec![]), NodeSearch::default());
-        let e = schedule(&requesting("p", "100"), &c, &mut search).expect_err("it is too large");
+        let e =
+            schedule(&requesting("p", "100"), &c, &mut search).expect_err("the pod is too large");
         assert_eq!(
             e.message(""),
             "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) had untolerated taint(s)."

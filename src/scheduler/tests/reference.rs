@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 const KEYS: [&str; 2] = ["kubernetes.io/hostname", "zone"];
 const APPS: [&str; 3] = ["a", "b", "c"];
 
-/// A term or a constraint: the topology key and the app that it selects.
+/// An affinity term or a spread constraint: the indices of its topology key in `KEYS` and of the app that it selects in `APPS`.
 type Choice = (usize, usize);
 
 #[derive(Clone, Debug)]

@@ -127,7 +127,7 @@ async fn a_failed_binding_releases_the_resources() {
         .await;
     assert!(
         started.elapsed() >= Duration::from_millis(900),
-        "the backoff is observed"
+        "the retry waits for the backoff"
     );
     tasks.stop().await;
 }
@@ -243,8 +243,10 @@ async fn two_schedulers_bind_each_pod_once_and_keep_count() {
     })
     .await;
     fake.remove(known::pods(), "ns", "p0");
-    fake.wait_for(known::pods(), "use what is free", |p| bound(p).len() == 4)
-        .await;
+    fake.wait_for(known::pods(), "bind the waiting pod", |p| {
+        bound(p).len() == 4
+    })
+    .await;
     for t in tasks {
         t.stop().await;
     }

@@ -1,4 +1,5 @@
-//! Collects the OpenAPI definitions of `k8s-openapi` at build time, and adds the missing ones.
+//! Collects the OpenAPI definitions of `k8s-openapi` at build time, and adds the missing ones. `Facts` holds the details of the
+//! upstream API that `k8s-openapi` lacks, from the TSV files under `facts/`.
 
 use std::collections::BTreeMap;
 

@@ -2,7 +2,8 @@
 //!
 //! The index has `name, start, end` of each block. A block's first line is
 //! `type, map type, union, description`; a property's line is
-//! `name, type, flags, default, empty, values, map type, patch strategy, merge key, description`.
+//! `name, type, flags, default, empty, values, map type, patch strategy, merge key, description`. `Facts` holds the details of the upstream API
+//! that `k8s-openapi` lacks, from the TSV files under `facts/`.
 //! A description is `start:length` in the text of descriptions. A type is `s` (string), `i` (int32), `l` (int64), `d` (double),
 //! `b` (boolean), `y` (bytes; `ya` if annotated as an atomic list), `?` (any), `o` (struct), `Rn` (definition n), `{}T` (map) or `[list type=keys]T`.
 

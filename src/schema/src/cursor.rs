@@ -132,7 +132,8 @@ pub(crate) mod tests {
     use super::*;
     use crate::schema::{PatchStrategy, SchemaRef};
 
-    /// The schema of an OpenAPI document without references.
+    /// The schema of an OpenAPI document without references. The test-only key `x-always` marks a property that is never omitted, and gives its
+    /// empty value.
     pub(crate) fn schema(doc: &Value) -> Schema {
         let text = |name: &str| doc[name].as_str().unwrap_or_default().to_owned();
         let map_type = if text("x-kubernetes-map-type") == "atomic" {

@@ -257,7 +257,7 @@ pub fn on_write(schema: &Schema, old: Option<&Value>, new: &mut Value, ctx: &Wri
     managers::encode(new, owners);
 }
 
-/// The managers before a write: those that the client has sent (`given`) if they are usable, else those of the stored object.
+/// The managers before a write: those that the client has sent (`requested`) if they are usable, else those of the stored object.
 fn owners_before(given: Option<Value>, live: Option<&Value>, subresource: &str) -> Vec<Manager> {
     let live = || managers::decode(live.cloned()).unwrap_or_default();
     match given {

@@ -1,8 +1,8 @@
 //! The three patch types besides apply: JSON patch (RFC 6902), merge patch (RFC 7386) and strategic
 //! merge patch. No I/O.
 //!
-//! Each is parsed from a request body and applied to a `serde_json::Value`. Where the RFCs leave
-//! room, results and error messages match kube-apiserver. The result is not validated here.
+//! Each is parsed from a request body and applied to a `serde_json::Value`. Where the RFCs do not
+//! specify them, results and error messages match kube-apiserver. The result is not validated here.
 
 pub mod json;
 pub mod merge;

@@ -56,7 +56,9 @@ async fn connections_are_independent() {
     let mut idle = dialer.dial("127.0.0.1", port).await.expect("connects");
     let fill = async {
         for _ in 0..BLOCKING_BYTES / CHUNK.len() {
-            idle.write_all(&CHUNK).await.expect("the connection holds");
+            idle.write_all(&CHUNK)
+                .await
+                .expect("the connection stays open");
         }
     };
     let stuck = tokio::time::timeout(Duration::from_millis(500), fill).await;
@@ -121,7 +123,7 @@ async fn closed_tunnels_are_reported() {
     node_tasks.stop().await;
     tokio::time::timeout(TIMEOUT, run)
         .await
-        .expect("it ends")
+        .expect("the tunnel ends")
         .expect("no panic");
     assert!(dialer.is_closed());
     assert!(matches!(
@@ -149,5 +151,5 @@ async fn many_small_unread_messages_do_not_close_the_tunnel() {
     }
     drop(writer);
     let read = reader.read_to_end(&mut Vec::new()).await;
-    assert_eq!(read.expect("the tunnel holds"), LINES * 7);
+    assert_eq!(read.expect("the tunnel stays open"), LINES * 7);
 }

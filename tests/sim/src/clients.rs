@@ -48,8 +48,8 @@ impl ClientHistory {
         self.operations.lock().clone()
     }
 
-    /// Adds a completed operation. `revision_min` is the newest revision known before the call; `answered` is the revision in the response,
-    /// if there was one.
+    /// Adds a completed operation. `revision_min` is the newest revision known before the call; `response_revision` is the revision
+    /// in the response, if there was one.
     pub(crate) fn add(
         &self,
         description: String,

@@ -139,12 +139,12 @@ impl SimulatedCluster {
             .record(self.simulation.elapsed(), subject, event);
     }
 
-    /// All masters, also retired ones.
+    /// All masters, including removed ones.
     pub(crate) fn masters(&self) -> Vec<Arc<SimulatedMaster>> {
         self.masters.lock().clone()
     }
 
-    /// All masters that are not retired.
+    /// All masters that were not removed from the cluster.
     pub(crate) fn members(&self) -> Vec<Arc<SimulatedMaster>> {
         let mut masters = self.masters();
         masters.retain(|master| !master.is_retired());

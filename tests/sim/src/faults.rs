@@ -162,7 +162,7 @@ fn crash(
 }
 
 /// Kills the leader, then kills the first master that votes for a candidate, and isolates that candidate. The remaining masters have to
-/// elect again. The voter crashes `after` its vote, and restarts `back` later.
+/// elect again. The voter crashes `after` its vote, and restarts `downtime` later.
 async fn crash_voter(cluster: &Arc<SimulatedCluster>, after: Duration, back: Duration) {
     let Some(leader) = cluster.choose(Target::Leader) else {
         return;

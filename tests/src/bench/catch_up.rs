@@ -97,7 +97,7 @@ fn restarts(members: &mut Members, print: &mut dyn FnMut(&str)) -> Result<()> {
     }
     for (what, took) in [
         ("a follower after SIGKILL", &mut killed),
-        ("a follower after an orderly end", &mut closed),
+        ("a follower after a graceful shutdown", &mut closed),
         (
             "all three after SIGKILL of all, the last one",
             &mut together,

@@ -45,8 +45,14 @@ impl Child {
             .stdout(Stdio::piped())
             .spawn()
             .with_context(|| format!("cannot start {name}"))?;
-        let input = process.stdin.take().context("its input is a pipe")?;
-        let output = process.stdout.take().context("its output is a pipe")?;
+        let input = process
+            .stdin
+            .take()
+            .context("the child has no stdin pipe")?;
+        let output = process
+            .stdout
+            .take()
+            .context("the child has no stdout pipe")?;
         Ok(Child {
             name: name.to_owned(),
             process,

@@ -19,7 +19,7 @@ const BLOCK: [u8; 4096] = [7; 4096];
 /// The directory is in memory, where an fsync does nothing, or cannot be written.
 pub fn describe(dir: &Path) -> Result<String> {
     let kind = rustix::fs::statfs(dir)
-        .with_context(|| format!("cannot look at {}", dir.display()))?
+        .with_context(|| format!("cannot statfs {}", dir.display()))?
         .f_type;
     if MEMORY_FILE_SYSTEMS.contains(&u64::try_from(kind)?) {
         bail!(
@@ -38,7 +38,7 @@ pub fn describe(dir: &Path) -> Result<String> {
     }
     took.sort();
     Ok(format!(
-        "disk below {}: 4 KiB appended and synced in {:.2} ms (median), {:.2} ms (99 of 100)",
+        "disk of {}: 4 KiB appended and synced in {:.2} ms (median), {:.2} ms (p99)",
         dir.display(),
         took[SYNCS / 2].as_secs_f64() * 1e3,
         took[SYNCS * 99 / 100].as_secs_f64() * 1e3

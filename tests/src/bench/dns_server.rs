@@ -37,7 +37,7 @@ impl ServeRequests for DnsServer {
 
     async fn serve(&mut self, request: ChildRequest<DnsServerRequest>) -> Result<Value> {
         let ChildRequest::Specific(DnsServerRequest::Start { upstream }) = request else {
-            bail!("a DNS server makes no load");
+            bail!("the DNS server is not a load generator");
         };
         let (started, address) = tokio::sync::oneshot::channel();
         // A single thread limits the server to one core. It runs until the process exits.

@@ -76,7 +76,7 @@ impl Etcd {
         etcd.leader = states
             .iter()
             .position(|s| s.leader)
-            .context("a member of etcd leads")?;
+            .context("etcd has no leader")?;
         etcd.version.clone_from(&states[0].version);
         Ok(etcd)
     }

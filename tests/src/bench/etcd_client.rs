@@ -111,7 +111,7 @@ async fn connect(endpoint: &str) -> Result<Channel> {
 async fn state(endpoint: &str) -> Result<MemberState> {
     let mut client = MaintenanceClient::new(connect(endpoint).await?);
     let status = client.status(proto::StatusRequest {}).await?.into_inner();
-    let own = status.header.context("a status has a header")?.member_id;
+    let own = status.header.context("the status has no header")?.member_id;
     if status.leader == 0 {
         bail!("{endpoint} knows no leader");
     }
@@ -158,7 +158,7 @@ async fn get(channel: Channel, n: u64) -> Result<()> {
         serializable: false,
     };
     let answer = KvClient::new(channel).range(request).await?.into_inner();
-    let found = answer.kvs.first().context("the key is there")?;
+    let found = answer.kvs.first().context("the key does not exist")?;
     if found.key != key(n) || found.value.len() != VALUE_BYTES {
         bail!("another key-value was read");
     }

@@ -1,5 +1,6 @@
 //! Benchmark of a failover: kills the leader of three master processes under load, and measures how
-//! long writes fail at the other masters, and when the scheduler and controllers resume.
+//! long writes fail at the other masters, and when the scheduler and controllers resume. A *trial* creates a Deployment with one pod, and
+//! measures the time until the pod is bound.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -219,7 +220,7 @@ impl LoadedCluster {
         self.masters.runtime().block_on(async {
             tokio::time::timeout(DEADLINE, create_deployment(access, &name))
                 .await
-                .with_context(|| format!("{name} is not acted upon"))?
+                .with_context(|| format!("{name} has no bound pod before the deadline"))?
         })
     }
 }

@@ -67,7 +67,7 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     ];
     let status = lan.run(kontiki, &ask)?;
     let memory = status.lines().find(|l| l.starts_with("memory "));
-    let numbers = memory.context("the machine says what memory it has")?;
+    let numbers = memory.context("the machine status has no memory line")?;
     let numbers: Vec<u32> = numbers.split(' ').filter_map(|w| w.parse().ok()).collect();
     let &[_available, all, in_use] = &numbers[..] else {
         bail!("{status}");
@@ -83,7 +83,7 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
 
 fn line(what: &str, took: Duration, cpu: Duration) -> String {
     format!(
-        "  {what}: ready {:.1} s after power, {:.1} s CPU of the virtual machine (goal 10 s where hardware helps)",
+        "  {what}: ready {:.1} s after power-on, {:.1} s CPU of the virtual machine (goal 10 s with hardware virtualisation)",
         took.as_secs_f64(),
         cpu.as_secs_f64()
     )

@@ -139,7 +139,7 @@ async fn exec(
         .await?;
     let id = first["status"]["containerStatuses"][0]["containerID"].as_str();
     let id = id
-        .context("it has a container")?
+        .context("the pod has no container id")?
         .trim_start_matches("containerd://");
     let (mut whole, mut alone) = (Vec::new(), Vec::new());
     for _ in 0..EXECS {

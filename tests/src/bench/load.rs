@@ -15,7 +15,7 @@ use crate::process;
 
 /// Bytes of a value, as in etcd's published benchmarks.
 pub const VALUE_BYTES: usize = 256;
-/// Number of keys that all writers write in turn.
+/// Number of keys that the writers cycle through.
 pub const KEYS: u64 = 100_000;
 /// Delay before a failed operation is tried again.
 const RETRY: Duration = Duration::from_millis(5);

@@ -211,7 +211,7 @@ impl Masters {
         Ok(self.processes[n].process.try_wait()?.is_some())
     }
 
-    /// The leader, as reported by master `asked`.
+    /// The leader, as reported by master `queried`.
     ///
     /// # Errors
     /// That master knows no leader.
@@ -222,7 +222,7 @@ impl Masters {
             .find(|m| m.leader)
             .context("there is no leader")?;
         let position = self.processes.iter().position(|s| s.name == leader.name);
-        position.context("the leader is one of these")
+        position.context("the leader is not one of the masters")
     }
 
     /// Waits until the member list that one master reports satisfies a condition.

@@ -224,7 +224,9 @@ fn workers(store: &Arc<RaftStore>, work: LoadOperation, count: usize) -> Workers
                     LoadOperation::Put => put(&store, vec![(key(n).to_vec(), value)]).await,
                     LoadOperation::Get => {
                         store.read_index().await?;
-                        store.get(&key(0), None)?.context("the key is there")?;
+                        store
+                            .get(&key(0), None)?
+                            .context("the key does not exist")?;
                         Ok(())
                     }
                 }
@@ -245,7 +247,9 @@ async fn put(store: &RaftStore, pairs: Vec<(Vec<u8>, bytes::Bytes)>) -> Result<(
     };
     match store.txn(txn).await? {
         TxnOutcome::Committed { .. } => Ok(()),
-        TxnOutcome::PreconditionFailed { .. } => bail!("a write without preconditions failed one"),
+        TxnOutcome::PreconditionFailed { .. } => {
+            bail!("a write without preconditions failed a precondition")
+        }
     }
 }
 

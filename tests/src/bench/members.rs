@@ -110,7 +110,7 @@ impl Members {
             .request(&ChildRequest::Specific(MemberRequest::Members))
     }
 
-    /// The leader, as reported by member `asked`.
+    /// The leader, as reported by member `queried`.
     ///
     /// # Errors
     /// There is no leader.
@@ -124,7 +124,7 @@ impl Members {
         self.processes
             .iter()
             .position(process)
-            .context("the leader is one of these")
+            .context("the leader is not one of the members")
     }
 
     /// Waits until `count` members vote and have caught up.
@@ -135,7 +135,7 @@ impl Members {
         self.wait_for_voters_at(0, count)
     }
 
-    /// Like [`Members::wait_for_voters`], but queries member `asked`.
+    /// Like [`Members::wait_for_voters`], but queries the member with the index `queried`.
     ///
     /// # Errors
     /// The deadline passes.

@@ -93,7 +93,7 @@ pub fn deploy_sample(node: &TestNode) -> Result<Duration> {
     ])?;
     let address: SocketAddr = format!("{ip}:80")
         .parse()
-        .context("a Service has an address")?;
+        .context("the Service has no ClusterIP")?;
     wait::until("an answer through the Service", ANSWER_DEADLINE, || {
         let answer = http_get(address, "/")?;
         if answer.contains("nginx") {

@@ -36,7 +36,7 @@ impl Transfer {
     }
 
     fn gigabytes(self) -> f64 {
-        #[allow(clippy::cast_precision_loss, reason = "a rate for people")]
+        #[allow(clippy::cast_precision_loss, reason = "the rate is only printed")]
         let bytes = self.bytes as f64;
         bytes / 1e9
     }
@@ -177,7 +177,7 @@ fn connect_node(
         while !node.ip("route").contains(&other) {
             ensure!(
                 Instant::now() < deadline,
-                "node {number} finds no way to the other"
+                "node {number} has no route to the other node"
             );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -213,6 +213,6 @@ fn cpu_seconds() -> Result<f64> {
         .filter_map(|t| t.parse().ok())
         .collect();
     // user, nice, system, idle, iowait, irq, softirq, steal
-    ensure!(ticks.len() > 7, "/proc/stat has no times of processors");
+    ensure!(ticks.len() > 7, "/proc/stat has no CPU times");
     Ok((ticks[0] + ticks[1] + ticks[2] + ticks[5] + ticks[6]) / TICKS_PER_SECOND)
 }

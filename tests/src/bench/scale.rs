@@ -2,7 +2,7 @@
 //! workload to its running pods, and the cost of a large cluster.
 //!
 //! Every step has a time limit, and reports its progress. The fake nodes share the machine's cores
-//! with the master, so the CPU time of both is printed.
+//! with the master, so the CPU time of both is printed. Each step starts a lab: a local cluster of `kontiki lab`.
 
 mod cluster;
 mod lease_probe;

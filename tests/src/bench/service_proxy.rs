@@ -89,7 +89,7 @@ impl ServeRequests for ServiceProxy {
                 changes.unbounded_send(WatchEvent::Modified(slice.to_string().into()))?;
                 Ok(Value::Null)
             }
-            ChildRequest::Load(_) => bail!("a service proxy makes no load"),
+            ChildRequest::Load(_) => bail!("the service proxy is not a load generator"),
         }
     }
 }
@@ -124,7 +124,7 @@ pub fn endpoints_of(service: usize) -> [Ipv4Addr; 2] {
 }
 
 fn address([a, b]: [u8; 2], number: usize) -> Ipv4Addr {
-    let part = |n: usize| u8::try_from(n).expect("there are fewer than 64,000");
+    let part = |n: usize| u8::try_from(n).expect("the number is below 64,000");
     Ipv4Addr::new(a, b, part(number / 250), part(number % 250 + 1))
 }
 

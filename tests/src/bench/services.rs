@@ -54,7 +54,7 @@ pub fn run(print: &mut dyn FnMut(&str)) -> Result<()> {
             first.as_secs_f64()
         ));
         print(&format!(
-            "  {mode}: from a change in the API to the first client that meets it p50 {:.1} ms, p99 {:.1} ms (goal 10; upstream's nftables mode 141)",
+            "  {mode}: from a change in the API to its effect on a client p50 {:.1} ms, p99 {:.1} ms (goal 10; upstream's nftables mode 141)",
             part(50),
             part(99)
         ));

@@ -108,7 +108,7 @@ impl JoinedCluster {
         let pod = Bytes::from(pod.to_string());
         // The service account of the namespace may not exist yet.
         let made = || self.call(Method::POST, PODS, pod.clone()).map(drop);
-        crate::wait::until("the pod is taken", DEADLINE, made)
+        crate::wait::until("the pod is created", DEADLINE, made)
     }
 
     fn wait(&self, path: &str, good: impl Fn(&Value) -> bool) -> Result<()> {

@@ -3,7 +3,7 @@
 //! to those of the program that Kontiki replaces.
 //!
 //! Clients and servers share the machine's cores, so a rate means little without a comparison; CPU
-//! time per operation is the most reliable figure.
+//! time per operation is the most reliable figure. A *part* is one benchmark, which `--only` selects by name.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -73,7 +73,7 @@ fn args() -> Result<Args> {
 fn main() -> Result<()> {
     let mut words = std::env::args().skip(1);
     if words.next().as_deref() == Some(SERVE_IMAGES) {
-        let archive = words.next().context("it takes an archive")?;
+        let archive = words.next().context("serve-images requires an archive")?;
         return serve_images(archive.as_ref(), |address| println!("{address}"));
     }
     let a = args()?;

@@ -165,7 +165,7 @@ pods.go:1
     fn a_run_that_breaks_off_shows_its_last_lines() {
         assert_eq!(Outcome::read(BEGIN), None);
         let Outcome::Failed { reason, .. } = Outcome::unreported(BEGIN, false) else {
-            panic!("it has not passed");
+            panic!("the spec must not count as passed");
         };
         assert!(reason.starts_with("killed at the time limit"), "{reason}");
         assert!(reason.ends_with("SS"), "{reason}");

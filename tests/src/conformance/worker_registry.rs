@@ -37,7 +37,11 @@ impl WorkerRegistry {
             .stdout(Stdio::piped());
         let child = command.spawn().context("cannot start a registry")?;
         let mut registry = WorkerRegistry(child);
-        let output = registry.0.stdout.take().context("it has an output")?;
+        let output = registry
+            .0
+            .stdout
+            .take()
+            .context("the registry has no stdout pipe")?;
         let mut line = String::new();
         BufReader::new(output).read_line(&mut line)?;
         ensure!(!line.is_empty(), "the registry of {worker} does not start");

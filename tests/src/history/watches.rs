@@ -1,5 +1,5 @@
 //! Checks the watch events of a fault run against each other, against the writes and against the
-//! final objects. No I/O.
+//! final objects. In a fault run, clients use a cluster while faults are injected. No I/O.
 
 use std::collections::{BTreeMap, HashMap};
 

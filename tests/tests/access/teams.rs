@@ -1,4 +1,5 @@
-//! Two teams in namespaces of their own, set up with the commands of `docs/quotas.md` and driven by kubectl.
+//! Cluster test of RBAC, quotas, LimitRanges and Pod Security: two teams have a namespace each, set up with the commands of `docs/quotas.md`.
+//! It runs a real master process in a network namespace, and uses kubectl.
 
 use anyhow::{Result, ensure};
 use kontiki_tests::host::TestHost;

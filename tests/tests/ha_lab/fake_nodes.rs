@@ -54,7 +54,7 @@ fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
 
     // Controllers on the API server's threads would delay its requests.
     let init = lab.lab().host_pid("master-1")?;
-    let master = process::find(|parent, _| parent == init).context("the master runs")?;
+    let master = process::find(|parent, _| parent == init).context("the master is not running")?;
     let used = Duration::from_nanos(thread_time_ns(master, "controllers")?);
     ensure!(
         used > Duration::from_millis(2),

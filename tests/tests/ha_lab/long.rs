@@ -23,7 +23,7 @@ fn kubectl(lab: &TestLab, line: &str) -> Result<String> {
     lab.kubectl("lab", &line.split_whitespace().collect::<Vec<_>>())
 }
 
-/// Waits until the words of kubectl's output satisfy `is_good`, and returns the output.
+/// Waits until the words of kubectl's output satisfy `condition`, and returns the output.
 fn wait_for(lab: &TestLab, line: &str, is_good: impl Fn(&[&str]) -> bool) -> Result<String> {
     let waited = wait::until(line, DEADLINE, || {
         let output = kubectl(lab, line)?;
@@ -32,7 +32,7 @@ fn wait_for(lab: &TestLab, line: &str, is_good: impl Fn(&[&str]) -> bool) -> Res
             return Ok(words.join(" "));
         }
         std::thread::park_timeout(POLL_INTERVAL);
-        anyhow::bail!("it prints {output:?}")
+        anyhow::bail!("kubectl prints {output:?}")
     });
     waited.with_context(|| kubectl(lab, "get pods,events -o wide").unwrap_or_default())
 }

@@ -42,7 +42,7 @@ fn create(lab: &TestLab, context: &str, name: &str) -> Result<String> {
     lab.kubectl(context, &["create", "configmap", name])
 }
 
-/// Waits until a master other than `than` leads.
+/// Waits until a master other than `old_leader` leads.
 fn another_leader(lab: &TestLab, than: &str) -> Result<String> {
     wait::until("another master leads", ELECTION_DEADLINE, || {
         let leader = lab.leader()?;
@@ -74,7 +74,9 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
     lab.run("start", &[&leader])?;
     ensure!(lab.node(&leader)?.power == Power::On);
     lab.kubectl(&leader, &["get", "configmap", "a", "b"])?;
-    let twice = lab.run("start", &[&leader]).expect_err("it runs");
+    let twice = lab
+        .run("start", &[&leader])
+        .expect_err("the node is running");
     ensure!(twice.to_string().contains("runs already"), "{twice}");
 
     // After all masters are killed at once, acknowledged writes are still on the disks.
@@ -88,7 +90,9 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
     another_leader(&lab, &leader)?;
     lab.wait_ready()?;
 
-    let unknown = lab.run("kill", &["master-9"]).expect_err("there is none");
+    let unknown = lab
+        .run("kill", &["master-9"])
+        .expect_err("there is no master-9");
     ensure!(
         unknown
             .to_string()
@@ -184,7 +188,13 @@ fn the_virtual_ip_moves_to_a_healthy_master() -> Result<()> {
         ensure!(holders == [leader.as_str()], "{leader}, not {holders:?}");
         Ok(leader)
     };
-    let has_moved = || wait::until("the leader has it", ELECTION_DEADLINE, held_by_the_leader);
+    let has_moved = || {
+        wait::until(
+            "the leader has the virtual IP",
+            ELECTION_DEADLINE,
+            held_by_the_leader,
+        )
+    };
     create(&lab, "lab", "a")?;
     let mut leader = has_moved()?;
     // A paused master cannot remove the address itself; a killed master loses it.
@@ -195,7 +205,7 @@ fn the_virtual_ip_moves_to_a_healthy_master() -> Result<()> {
         ensure!(leader != failed, "{failed} still leads");
         let masters = ["master-1", "master-2", "master-3"];
         let client = masters.into_iter().find(|m| *m != leader && *m != failed);
-        let client = client.context("there are three")?;
+        let client = client.context("there is no third master")?;
         let get = "kubectl --kubeconfig /etc/kontiki/admin.kubeconfig --request-timeout=5s -v=6 get configmap a 2>&1";
         let answer = lab.run("exec", &[client, "--", "sh", "-c", get])?;
         ensure!(
@@ -265,7 +275,7 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
     let args = ["lab", "up", "--masters", "1", "--dir"];
     let dir = lab.path().display().to_string();
     let up = || process::run(&again.display().to_string(), &[&args[..], &[&dir]].concat());
-    let running = up().expect_err("it runs");
+    let running = up().expect_err("the lab is running");
     ensure!(
         running.to_string().contains("already running in"),
         "{running}"
@@ -295,7 +305,7 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
             Ok(())
         },
     )?;
-    let refused = lab.run("status", &[]).expect_err("it does not run");
+    let refused = lab.run("status", &[]).expect_err("the lab is not running");
     ensure!(refused.to_string().contains("is not running"), "{refused}");
     up()?;
     lab.kubectl("lab", &["get", "configmap", "b"])?;
@@ -318,7 +328,9 @@ fn heal_does_not_wait_for_a_removed_master_and_it_can_join_again() -> Result<()>
     lab.run("heal", &[])?;
     let node = lab.node(removed)?;
     ensure!(node.vote == "removed" && !node.ready, "{node:?}");
-    let refused = lab.run("heal", &[removed]).expect_err("it is no master");
+    let refused = lab
+        .run("heal", &[removed])
+        .expect_err("the node is no longer a master");
     ensure!(
         refused.to_string().contains("kontiki lab wipe"),
         "{refused}"

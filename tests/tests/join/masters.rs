@@ -142,7 +142,7 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
     let leader = leader(&m2)?;
     let mut all = [m1, m2, m3];
     let at = all.iter().position(|m| m.name() == leader);
-    all.rotate_left(at.context("the leader is one of them")?);
+    all.rotate_left(at.context("the leader is not one of the masters")?);
     let [mut removed, a, b] = all;
     b.kontiki(&["members", "remove", removed.name()])?;
     a.wait_roles(&["learner", "voter"])?;
@@ -152,7 +152,7 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
     a.kubectl(&["create", "configmap", "two", "--from-literal=a=b"])?;
     let members = a.members()?;
     let learner = members.iter().find(|m| m["role"] == "learner");
-    let id = learner.context("one learns")?["id"]
+    let id = learner.context("there is no learner")?["id"]
         .as_str()
         .context("text")?;
     let (voter, learner) = if id_of(&a, a.name())?.contains(id) {
@@ -215,7 +215,7 @@ fn without_a_ca_hash_the_token_authenticates_the_cluster() -> Result<()> {
 fn id_of(m: &TestMaster, name: &str) -> Result<String> {
     let members = m.members()?;
     let found = members.iter().find(|m| m["name"] == name);
-    Ok(found.context("it is a member")?["id"].to_string())
+    Ok(found.context("there is no such member")?["id"].to_string())
 }
 
 fn leader(m: &TestMaster) -> Result<String> {

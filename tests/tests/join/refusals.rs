@@ -1,5 +1,5 @@
 //! Cluster test: a refused join of a master or worker prints a short reason, and leaves no files
-//! behind.
+//! behind. Masters and workers are real processes in a network namespace.
 
 use anyhow::{Result, ensure};
 use kontiki_pki::bootstrap::MASTER_JOIN_GROUP;

@@ -87,7 +87,7 @@ fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     let requests = server.kubectl(&["get", "csr", "-o", "name"])?;
     ensure!(
         requests.lines().count() == 2,
-        "nothing was asked for again: {requests}"
+        "the restarts have created further CSRs: {requests}"
     );
 
     // A pod without a controller blocks `leave` until the pod is deleted.
@@ -179,7 +179,7 @@ fn certificates_are_renewed_while_everything_runs() -> Result<()> {
     }
     for (name, first) in names.into_iter().zip(first) {
         // Waits beyond the validity of the first certificate.
-        wait::until("certificates of later", 2 * DEADLINE, || {
+        wait::until("renewed certificates", 2 * DEADLINE, || {
             let now = ends(name)?;
             ensure!(
                 now > first + 20,
@@ -209,7 +209,7 @@ fn a_worker_finds_its_masters_when_the_one_that_it_knew_is_gone() -> Result<()> 
         others.push(server);
     }
     others[0].wait_members(&["m1 voter", "m2 voter", "m3 voter"])?;
-    wait::until("the worker's list", DEADLINE, || {
+    wait::until("the worker's list of masters", DEADLINE, || {
         let document = std::fs::read_to_string(worker.path("data/cluster.json"))?;
         ensure!(document.contains("192.0.2.103:6443"), "{document}");
         Ok(())

@@ -41,7 +41,7 @@ fn refused(node: &TestNode, image: &str, name: &str) -> Result<String> {
     node.delete(name, 0)?;
     node.wait_gone(name)?;
     let message = waiting(&pod)["message"].as_str().map(str::to_owned);
-    let message = message.context("it has a message")?;
+    let message = message.context("the waiting state has no message")?;
     let start = format!("Back-off pulling image {image:?}: ErrImagePull: ");
     let is_expected = message.starts_with(&start) && message.contains("rpc error: code = ");
     ensure!(is_expected, "{message}");
@@ -97,7 +97,7 @@ pub(super) fn images_are_verified_and_pulled_from_mirrors(node: &TestNode) -> Re
     let images = Images::open(&archive)?;
     let digest = images
         .digest_of("busybox:test")
-        .context("it has the tag")?
+        .context("the archive lacks the tag")?
         .to_owned();
     let serve = Registry::serve(images, (Ipv4Addr::LOCALHOST, 0).into());
     let mirror = node.executor.block_on(serve)?;

@@ -46,7 +46,7 @@ fn wait(lab: &TestLab, object: &str, fields: &str, expected: &str) -> Result<()>
     let output = format!("--output=jsonpath={fields}");
     until(&format!("{object} is {expected}"), DEADLINE, || {
         let found = lab.kubectl("lab", &["get", object, &output])?;
-        ensure!(found == expected, "it is {found}\n{}", lab.logs());
+        ensure!(found == expected, "the value is {found}\n{}", lab.logs());
         Ok(())
     })
 }

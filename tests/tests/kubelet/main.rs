@@ -138,7 +138,7 @@ impl TestNode {
                     )
                 })
                 .collect();
-            bail!("it is {pod:#}\nevents:\n{}", events.join("\n"))
+            bail!("the pod is {pod:#}\nevents:\n{}", events.join("\n"))
         })
     }
 
@@ -327,7 +327,9 @@ fn a_web_server_becomes_ready(node: &TestNode) -> Result<()> {
         mode & 0o007 == 0,
         "users of the machine can read volumes: {mode:o}"
     );
-    let uid = pod["metadata"]["uid"].as_str().context("it has a uid")?;
+    let uid = pod["metadata"]["uid"]
+        .as_str()
+        .context("the pod has no uid")?;
     let log = node
         .dir
         .path()

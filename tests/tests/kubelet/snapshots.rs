@@ -104,8 +104,11 @@ fn snapshots_and_clones_are_of_one_point_in_time() -> Result<()> {
             copied.is_sorted_by(|a, b| a >= b) && copied[0] - copied[99] <= 1,
             "{name}: {copied:?}"
         );
-        wait::until("the pod goes on", DEADLINE, || {
-            ensure!(sizes(&node, "source")?[99] > copied[0], "it is frozen");
+        wait::until("the pod keeps writing", DEADLINE, || {
+            ensure!(
+                sizes(&node, "source")?[99] > copied[0],
+                "the source volume is still frozen"
+            );
             Ok(())
         })?;
     }

@@ -42,7 +42,9 @@ pub(super) fn root_of_a_pod_is_not_root_of_the_node(node: &TestNode) -> Result<(
 
 fn has_other_ids(node: &TestNode) -> Result<()> {
     let pod = node.wait("isolated", "became ready", is_ready)?;
-    let uid = pod["metadata"]["uid"].as_str().context("it has a uid")?;
+    let uid = pod["metadata"]["uid"]
+        .as_str()
+        .context("the pod has no uid")?;
     let path = format!("kubelet/pods/{uid}/volumes/kubernetes.io~empty-dir/data/seen");
     let path = node.dir.path().join(path);
     let seen = std::fs::read_to_string(&path)?;

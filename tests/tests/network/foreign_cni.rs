@@ -1,5 +1,5 @@
 //! Cluster test of `--cni none`: the node waits for the configuration of a third-party CNI plugin,
-//! and uses it.
+//! and uses it. It runs in a lab (a local cluster of `kontiki lab`).
 
 use std::time::Duration;
 
@@ -38,17 +38,21 @@ fn a_node_without_our_pod_network_uses_the_installed_cni_plugin() -> Result<()> 
         &format!("echo '{options}' > /etc/kontiki/config.yaml"),
     )?;
     lab.run("restart", &[NODE])?;
-    wait::until("the node says what it lacks", DEADLINE, || {
-        let output = ready(&lab)?;
-        let why = "NetworkReady=false reason:NetworkPluginNotReady";
-        ensure!(output.starts_with("False KubeletNotReady"), "{output}");
-        ensure!(output.contains(why), "{output}");
-        Ok(())
-    })?;
+    wait::until(
+        "the node reports the missing network plugin",
+        DEADLINE,
+        || {
+            let output = ready(&lab)?;
+            let why = "NetworkReady=false reason:NetworkPluginNotReady";
+            ensure!(output.starts_with("False KubeletNotReady"), "{output}");
+            ensure!(output.contains(why), "{output}");
+            Ok(())
+        },
+    )?;
     let links = shell(&lab, "ip -brief link")?;
     ensure!(
         !links.contains("kontiki0"),
-        "our own network is left: {links}"
+        "the built-in bridge still exists: {links}"
     );
 
     let range = ["get", "node", NODE, "-o", "jsonpath={.spec.podCIDR}"];

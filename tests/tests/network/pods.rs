@@ -1,5 +1,5 @@
 //! Cluster test with two workers: their pods reach each other, and masters reach both through
-//! tunnels that the workers have opened.
+//! tunnels that the workers have opened. It runs in a lab (a local cluster of `kontiki lab`).
 
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ fn pods_reach_each_other_across_workers_and_masters_reach_them_through_tunnels()
             let get = ["get", "pod", pod, "-o", "jsonpath={.status.podIP}"];
             wait::until("the pod has an address", DEADLINE, || {
                 let ip = lab.kubectl("lab", &get)?;
-                ensure!(!ip.is_empty(), "none yet");
+                ensure!(!ip.is_empty(), "the pod has no IP yet");
                 Ok(ip)
             })
         })

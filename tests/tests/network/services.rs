@@ -1,5 +1,5 @@
 //! Cluster test: Services of every type are called from pods, nodes and a machine outside of the
-//! cluster, before, during and after the loss of a master and a worker.
+//! cluster, before, during and after the loss of a master and a worker. It runs in a lab (a local cluster of `kontiki lab`).
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -188,7 +188,7 @@ fn services_answer_on_all_nodes_also_after_the_loss_of_a_master_and_a_worker() -
     })?;
 
     lab.run("heal", &[])?;
-    let second = LabWorker::find(&lab, 2).context("the worker is back")?;
+    let second = LabWorker::find(&lab, 2).context("the worker has not come back")?;
     wait::until("everything answers again", DEADLINE, || {
         check_services(&lab, &[&first, &second], &outside)
     })

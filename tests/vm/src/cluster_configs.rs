@@ -63,7 +63,9 @@ impl ClusterConfigs {
     /// The file cannot be written.
     pub fn kubeconfig_for(&self, server: &str) -> Result<String> {
         let text = std::fs::read_to_string(self.kubeconfig())?;
-        let (before, old) = text.split_once("https://").context("it has a server")?;
+        let (before, old) = text
+            .split_once("https://")
+            .context("the kubeconfig has no server")?;
         let is_server_char = |c: char| c.is_alphanumeric() || ".:-".contains(c);
         let rest = old.trim_start_matches(is_server_char);
         let path = self.dir.path().join("other.kubeconfig");

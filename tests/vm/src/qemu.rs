@@ -137,7 +137,7 @@ impl QemuConfig {
             .stdout(Stdio::piped())
             .spawn()
             .context("cannot start a virtual machine; `tests/scripts/setup test` installs QEMU")?;
-        let output = child.stdout.take().context("its output is piped")?;
+        let output = child.stdout.take().context("QEMU has no stdout pipe")?;
         let (sender, lines) = sync_channel(LINES_MAX);
         // The thread exits with the end of the output, or when the receiver is dropped.
         std::thread::spawn(move || {

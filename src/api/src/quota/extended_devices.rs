@@ -1,5 +1,5 @@
-//! The devices of a ResourceClaim also count as the extended resources of their classes, so that a claim cannot bypass a quota of those
-//! (upstream's `addExtendedResourceQuota`).
+//! Computes the extended resources that the devices of a ResourceClaim are charged as, so that a claim cannot bypass a ResourceQuota on
+//! the extended resource of a DeviceClass (upstream's `addExtendedResourceQuota`). No I/O.
 
 use jiff::Timestamp;
 use serde_json::Value;

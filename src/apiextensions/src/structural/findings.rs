@@ -148,7 +148,7 @@ impl Findings {
         });
     }
 
-    /// Adds the findings of an alternative.
+    /// Adds the result of one `anyOf`, `oneOf` or `allOf` alternative.
     pub(super) fn merge(&mut self, other: Findings) {
         self.is_invalid |= other.is_invalid;
         self.matches += other.matches;

@@ -61,7 +61,7 @@ impl AdmissionPlugin for LimitRanger {
 /// Gives the containers of a new pod the default requests and limits of its namespace.
 fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value) {
     let (objects, effects) = (cx.objects, &mut cx.effects);
-    // Admission runs again if a LimitRange is added (`complete`) or changed (`depend_on`) before the write commits.
+    // Admission runs again if a LimitRange is added (`collection_dependencies`) or changed (`depend_on`) before the write commits.
     let collection = ("", "limitranges", namespace.to_owned());
     effects.complete.push(collection);
     objects.each_in_namespace("", "limitranges", namespace, &mut |range| {
@@ -287,7 +287,10 @@ mod tests {
         let mut pod = bare();
         let mut cx = testing::context(&range);
         set_defaults(&mut cx, "ns", &mut pod);
-        assert_eq!(cx.effects.unchanged[0].name, "r", "the write rests on it");
+        assert_eq!(
+            cx.effects.unchanged[0].name, "r",
+            "the write depends on the LimitRange"
+        );
         assert_eq!(
             pod["spec"]["containers"][0]["resources"],
             json!({"requests": {"cpu": "100m", "memory": "1Gi"}, "limits": {"cpu": "500m"}})

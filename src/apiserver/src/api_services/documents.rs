@@ -116,7 +116,7 @@ mod tests {
             {"name": "lone/scale", "namespaced": false, "group": "autoscaling", "version": "v1", "kind": "Scale", "verbs": ["get"]},
         ]);
         let list = list.as_array().expect("a list");
-        let resources = aggregated_resources(list).expect("they fit");
+        let resources = aggregated_resources(list).expect("the scopes match");
         assert_eq!(resources[0]["shortNames"], json!(["fl"]));
         assert_eq!(resources[0]["subresources"][0]["subresource"], "status");
         assert_eq!(

@@ -16,7 +16,7 @@ const VERBS: [&str; 7] = [
     "create", "delete", "get", "list", "patch", "update", "watch",
 ];
 
-/// The known resources of a group version.
+/// The interned resources of a group version.
 #[derive(Default)]
 pub(super) struct KnownResources {
     by_plural: HashMap<&'static str, Vec<&'static Resource>>,

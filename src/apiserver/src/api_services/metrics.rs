@@ -56,7 +56,9 @@ mod tests {
     #[test]
     fn another_server_takes_the_metrics_over() {
         let services = ApiServices::default();
-        let own = services.built_in_metrics_api().expect("there is no other");
+        let own = services
+            .built_in_metrics_api()
+            .expect("no extension server is registered");
         assert_eq!(
             own.documents.resources[1]["responseKind"]["kind"],
             "PodMetrics"

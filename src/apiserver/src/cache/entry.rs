@@ -56,7 +56,7 @@ struct MetadataView<'a> {
 }
 
 impl Entry {
-    /// Decodes what selectors need of a stored object. `place` is `NAMESPACE/NAME`, or `NAME` if the object is cluster-scoped.
+    /// Decodes what selectors need of a stored object. `object_key` is `NAMESPACE/NAME`, or `NAME` if the object is cluster-scoped.
     pub(crate) fn new(
         place: &str,
         value: &[u8],
@@ -113,7 +113,7 @@ impl Entry {
         })
     }
 
-    /// Builds the entry of the same object in another form (see `forms.rs`), from its decoded and encoded value. Equal bytes are shared.
+    /// Builds the entry of the same object in another form (API version and definition revision), from its decoded and encoded value. Equal bytes are shared.
     pub(crate) fn to_form(
         &self,
         (object, stored): (&Value, &[u8]),

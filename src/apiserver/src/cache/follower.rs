@@ -7,6 +7,6 @@ pub(crate) trait CacheFollower: Send + Sync {
     /// The cache was loaded with these objects.
     fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>);
 
-    /// An object was written or, with `None`, deleted. `place` is `NAMESPACE/NAME`, or `NAME` if the object is cluster-scoped.
+    /// An object was written or, with `None`, deleted. `object_key` is `NAMESPACE/NAME`, or `NAME` if the object is cluster-scoped.
     fn changed(&self, place: &str, new: Option<&Entry>);
 }

@@ -34,7 +34,7 @@ impl ConversionMemoryBudget {
         (bytes > 0).then_some(GrowthReservation { memory, bytes })
     }
 
-    /// Whether objects that have grown can be kept.
+    /// Whether objects that have grown can be cached.
     pub(super) fn has_room_to_keep(&self) -> bool {
         self.0.load(Ordering::Relaxed) <= KEPT_BYTES_MAX
     }

@@ -148,7 +148,7 @@ async fn events_follow_the_selectors_of_each_watcher() {
         cache
             .subscribe(filter("", ""), WatchStart::After(0), 6)
             .is_err(),
-        "history before the start is gone"
+        "events from before the cache was loaded are not available"
     );
 }
 
@@ -263,6 +263,6 @@ async fn a_reload_ends_watches_and_expires_older_revisions() {
     assert_eq!(
         drain(&mut watch),
         [(EventKind::Added, "gone".to_owned(), 51)],
-        "the reload has removed it"
+        "the reload removed the pod, so its next write is an ADDED event"
     );
 }

@@ -43,7 +43,9 @@ async fn unauthenticated_connections_are_evicted_for_others_of_their_address() {
     );
     assert!(all.open("10.0.0.2").is_some());
     tokio::time::advance(Duration::from_secs(4)).await;
-    let late = all.open("10.0.0.1").expect("the first one gives way");
+    let late = all
+        .open("10.0.0.1")
+        .expect("the oldest connection is evicted");
     assert!(first.closed().is_cancelled() && !late.closed().is_cancelled());
     drop(first);
     late.connection().set_authenticated();
@@ -74,7 +76,7 @@ async fn one_address_cannot_take_all_connections() {
     let closed = greedy.iter().filter(|c| c.closed().is_cancelled()).count();
     assert_eq!(
         closed, 3,
-        "the greedy client has lost what the others needed"
+        "connections of the largest client are evicted for the other clients"
     );
     assert!(!kubelets.iter().any(|c| c.closed().is_cancelled()));
     drop((greedy, seventh, kubelets));

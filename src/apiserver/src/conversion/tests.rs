@@ -143,7 +143,7 @@ async fn large_defaults_take_a_limited_amount_of_memory() {
     assert_eq!(
         batch.await.expect("converted"),
         1,
-        "one is decoded at a time"
+        "an object above the batch size is converted alone"
     );
     drop(entries);
 
@@ -156,5 +156,8 @@ async fn large_defaults_take_a_limited_amount_of_memory() {
         .iter()
         .filter(|e| e.cached_form(id).is_some())
         .count();
-    assert!((10..OBJECTS as usize).contains(&kept), "{kept} are kept");
+    assert!(
+        (10..OBJECTS as usize).contains(&kept),
+        "{kept} converted objects are cached"
+    );
 }

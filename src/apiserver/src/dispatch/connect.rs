@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn options_have_the_form_of_their_kind() {
         let path = |p| {
-            let path = ResourcePath::parse(p).expect("a clear path");
+            let path = ResourcePath::parse(p).expect("an unambiguous path");
             path.expect("a resource")
         };
         let options_for = |kind, p, query| options(kind, &path(p), &Query::parse(Some(query)));

@@ -68,7 +68,7 @@ pub(super) struct Keyring {
 }
 
 impl Keyring {
-    /// `masters_key` is the key that all masters have.
+    /// `key_encryption_key` encrypts the cluster's keys in the store. All masters derive it from the peer CA.
     pub(super) fn new(store: Arc<dyn Store>, masters_key: EncryptionKey) -> Keyring {
         let record = KeysRecord {
             version: VERSION,

@@ -1,5 +1,5 @@
 //! Tests of encryption at rest: key rotation, upgrades and damaged values, with several masters on one store. They write to temporary
-//! directories.
+//! directories. Test values start with `\x01`, the format byte of an unencrypted object.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -171,7 +171,7 @@ async fn keys_are_replaced_while_masters_write() {
                     if stop.is_cancelled() {
                         break;
                     }
-                    // The store in memory never waits.
+                    // The in-memory store never yields, so this loop would starve other tasks.
                     tokio::task::yield_now().await;
                 }
                 last

@@ -406,7 +406,7 @@ impl Engine {
                 }
                 let more = page.more || i + 1 < total;
                 if limit > 0 && entries.len() == limit && more {
-                    let last = entries.last().expect("there is one");
+                    let last = entries.last().expect("the page is full");
                     let token_revision = match revision {
                         Some(r) => i64::try_from(r).unwrap_or(INCONSISTENT),
                         None => i64::try_from(page.revision.0).unwrap_or(INCONSISTENT),

@@ -279,7 +279,7 @@ pub(super) fn without_revision(v: &Value) -> Value {
     v
 }
 
-/// The served form of an object that is not stored.
+/// Encodes an object that is returned without being stored, with this resourceVersion.
 pub(super) fn encode_unstored(mut object: Value, revision: u64) -> bytes::Bytes {
     metadata::get_mut(&mut object).insert("resourceVersion".into(), revision.to_string().into());
     serde_json::to_vec(&object)
@@ -333,7 +333,7 @@ fn check_revision(new: &Value, old: &Value, target: Target<'_>) -> Result<(), Ap
         }
         let path = Path::new("metadata").child("resourceVersion");
         let e = Error::invalid(&path, 0, "must be specified for an update");
-        // Upstream puts the resource where the kind belongs.
+        // Upstream's error names the resource instead of the kind.
         return Err(ApiError::invalid(
             target.kind.resource.group,
             target.kind.resource.plural,

@@ -69,7 +69,7 @@ impl ExtraTxnParts {
 }
 
 impl Engine {
-    /// Writes an object if its revision is still `before` (0: it does not exist) and the other preconditions hold.
+    /// Writes an object if its revision is still `expected_revision` (0: it does not exist) and the other preconditions hold.
     pub(super) async fn put(
         &self,
         kind: &Kind,
@@ -106,7 +106,7 @@ impl Engine {
         })
     }
 
-    /// Updates an object if its revision is still `before`, and returns the new revision.
+    /// Updates an object if its revision is still `expected_revision`, and returns the new revision.
     pub(super) async fn put_existing(
         &self,
         kind: &Kind,
@@ -159,7 +159,7 @@ impl Engine {
         Ok(served.is_ok_and(|served| served.bytes != entry.served.bytes))
     }
 
-    /// Deletes an object if its revision is still `before`, and returns whether it was deleted.
+    /// Deletes an object if its revision is still `expected_revision`, and returns whether it was deleted.
     pub(super) async fn remove(
         &self,
         kind: &Kind,
@@ -238,7 +238,7 @@ impl Engine {
     }
 
     /// Adds the creation and release of the object's claims (the strategy's `allocation_keys`) to the transaction. Returns false if the
-    /// object no longer has the revision `before`.
+    /// object no longer has `expected_revision`.
     fn update_claims(
         &self,
         kind: &Kind,

@@ -31,7 +31,7 @@ const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a starting server's readiness is polled.
 const READINESS_INTERVAL: Duration = Duration::from_millis(100);
-/// The minimum time between two rounds, because other components may write the same conditions. It is short so that a new FlowSchema gets
+/// The minimum time between two reconciliations, because other components may write the same conditions. It is short so that a new FlowSchema gets
 /// its condition before its client reads and updates it.
 const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
@@ -132,7 +132,7 @@ impl Configuration {
         control.configure(schemas.collect(), levels.collect());
     }
 
-    /// Writes missing default objects and conditions. Failed writes are retried in the next round.
+    /// Writes missing default objects and conditions. Failed writes are retried in the next reconciliation.
     async fn maintain(&self) {
         let (schemas, levels) = (self.schemas.list(), self.levels.list());
         let schemas: Vec<&Value> = schemas.iter().map(|s| &s.object).collect();

@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(
             plan_masters(&all, &last_contact(10), &set(&[1, 2])).reachable,
             set(&[1, 2, 3]),
-            "it is back"
+            "a master that responds again is published again"
         );
     }
 

@@ -37,7 +37,7 @@ pub struct Master {
     pub address: SocketAddr,
 }
 
-/// Renews the Lease of a master until it is withdrawn.
+/// Renews the Lease of a master until it is deregistered.
 pub struct Registration {
     client: Client,
     lease: String,

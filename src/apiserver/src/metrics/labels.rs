@@ -111,7 +111,7 @@ mod tests {
     fn requests_have_upstreams_labels() {
         let labels = |method: Method, uri: &str, content_type: &str| {
             let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
-            let path = ResourcePath::parse(path).expect("a clear path");
+            let path = ResourcePath::parse(path).expect("an unambiguous path");
             let resource = path
                 .as_ref()
                 .and_then(|p| catalogue::by_name(&p.group, &p.version, &p.resource));

@@ -142,7 +142,11 @@ mod tests {
             Some((20_000, 0.5))
         );
         assert_eq!(cpu(None, sample(105, 125, 10.0)), Some((20_000, 0.5)));
-        assert_eq!(cpu(None, sample(105, 110, 5.0)), None, "too young");
+        assert_eq!(
+            cpu(None, sample(105, 110, 5.0)),
+            None,
+            "the container started less than 10 s ago"
+        );
         assert_eq!(
             cpu(None, sample(0, 110, 5.0)),
             None,

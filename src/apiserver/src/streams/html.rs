@@ -241,7 +241,11 @@ mod tests {
     fn links_are_found_wherever_the_page_is_cut() {
         for piece in 1..=PAGE.len() {
             let out = passed(PAGE.as_bytes(), piece);
-            assert_eq!(String::from_utf8_lossy(&out), REWRITTEN, "in {piece}s");
+            assert_eq!(
+                String::from_utf8_lossy(&out),
+                REWRITTEN,
+                "in chunks of {piece} bytes"
+            );
         }
     }
 

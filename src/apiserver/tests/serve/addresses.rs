@@ -53,7 +53,7 @@ async fn an_ipaddress_reserves_its_address_and_servicecidrs_extend_the_range() {
         .await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     let refused = c.request(Method::POST, ADDRESSES, reserved).await;
-    assert_eq!(refused.status, 409, "a Service has it");
+    assert_eq!(refused.status, 409, "a Service has the address");
 
     let outside = service("b", "203.0.113.10");
     let refused = c.request(Method::POST, SERVICES, outside.clone()).await;

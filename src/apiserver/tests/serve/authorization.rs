@@ -518,8 +518,8 @@ async fn certificate_requests_record_the_user_and_need_an_approver() {
         c.certificate("boss", "people"),
     );
     let csrs = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-    let request =
-        kontiki_pki::rotation::request(&Profile::client("jane", "people")).expect("asked");
+    let request = kontiki_pki::rotation::request(&Profile::client("jane", "people"))
+        .expect("a certificate request");
     let pem = base64::engine::general_purpose::STANDARD.encode(request.request_pem);
     let csr = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest", "metadata": {"name": "jane"},
         "spec": {"request": pem, "signerName": "example.com/people", "usages": ["client auth"], "username": "boss"}});

@@ -57,7 +57,7 @@ pub(super) async fn answer(path: &str, review: &Value) -> Value {
     json!({"apiVersion": review["apiVersion"], "kind": "ConversionReview", "response": response})
 }
 
-/// The definition with the storage version at this index.
+/// The definition of `hosts`, converted by the webhook at `path`. `storage` is the index of its storage version: 0 for v1, 1 for v2.
 fn definition(hooks: &Webhooks, path: &str, storage: usize) -> Value {
     let version = |i: usize, fields: &[&str]| {
         let properties = fields
@@ -145,7 +145,11 @@ async fn every_request_gets_objects_in_its_version() {
     );
 
     let list = c.request(Method::GET, V2, Value::Null).await.json();
-    assert_eq!(hooks.calls("/convert"), 1, "a list is converted at once");
+    assert_eq!(
+        hooks.calls("/convert"),
+        1,
+        "a list is converted in one call"
+    );
     assert_eq!(names(&list), ["a", "b"]);
     let a = c
         .request(Method::GET, &format!("{V2}/a"), Value::Null)

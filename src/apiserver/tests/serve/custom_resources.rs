@@ -90,7 +90,11 @@ async fn objects_are_pruned_defaulted_and_validated() {
     let patch = json!({"spec": {"size": "large"}, "status": {"replicas": 5}});
     let patched = c.request(Method::PATCH, &path, patch).await.json();
     assert_eq!(patched["spec"]["size"], "large");
-    assert_eq!(patched["status"], Value::Null, "it has a subresource");
+    assert_eq!(
+        patched["status"],
+        Value::Null,
+        "the status is writable only through its subresource"
+    );
     assert_eq!(patched["metadata"]["generation"], 2);
     let status = json!({"status": {"replicas": 5}, "spec": {"size": "small"}});
     let status_path = format!("{path}/status");

@@ -1,5 +1,5 @@
 //! Tests API aggregation (proxying, identity headers, discovery) against an API server with an in-memory store and a local HTTPS extension
-//! server.
+//! server. Its names (`wardle`, `flunders`) are those of upstream's sample API server. It is reached through the tunnel of a fake node.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -260,7 +260,7 @@ impl Cluster {
             }
         };
         let reached = tokio::time::timeout(DEADLINE, reached).await;
-        reached.unwrap_or_else(|_| panic!("it does not get {freshness}"))
+        reached.unwrap_or_else(|_| panic!("the freshness never became {freshness}"))
     }
 
     async fn available(&self) -> Value {

@@ -81,7 +81,7 @@ async fn users_log_in_with_tokens_of_another_issuer() {
             }
         };
         let found = tokio::time::timeout(DEADLINE, poll).await;
-        found.unwrap_or_else(|_| panic!("the user never was {want}"));
+        found.unwrap_or_else(|_| panic!("the user name never became {want}"));
     };
     wait_for_name("other:system:serviceaccount:default:jane").await;
 

@@ -29,7 +29,7 @@ async fn the_fence_of_a_restored_snapshot_is_ignored() {
     Client::new(api, "loop")
         .create(known::configmaps(), "default", &configmap("mine"))
         .await
-        .expect("its loops write");
+        .expect("the new leader's controllers can write");
     a.tasks.stop().await;
 }
 
@@ -101,7 +101,10 @@ async fn controllers_of_a_former_leader_cannot_write() {
             "{refused:?}"
         );
     }
-    assert!(update.is_ok(), "nothing was to be written");
+    assert!(
+        update.is_ok(),
+        "an update that changes nothing is not fenced"
+    );
     new.update(known::configmaps(), ("default", "mine"), "", &changed)
         .await
         .expect("the new leader writes");

@@ -202,7 +202,7 @@ impl Store for View {
     }
 }
 
-/// Two masters over one store. The second one uses the view.
+/// Two masters over one store. The second one accesses it through the returned wrapper.
 pub(super) async fn two() -> (Cluster, Cluster, Arc<View>) {
     let store = Arc::new(kontiki_raft::memory());
     let view = View::new(&store);
@@ -332,7 +332,7 @@ async fn no_object_is_created_in_a_namespace_that_another_master_deletes() {
     client(&a)
         .delete(known::namespaces(), "", "ns", &DeleteOptions::default())
         .await
-        .expect("on its way");
+        .expect("the namespace is terminating");
     // The other master's cache still has the namespace as active, but the transaction fails.
     let e = client(&b)
         .create(known::configmaps(), "ns", &configmap("late"))
@@ -601,7 +601,7 @@ async fn a_master_without_a_quorum_is_unavailable() {
     let e = client(&b)
         .create(known::configmaps(), "default", &configmap("lost-too"))
         .await
-        .expect_err("not known");
+        .expect_err("the outcome is unknown");
     assert!(
         matches!(
             e,
@@ -786,7 +786,9 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
-    waited.await.expect("the Lease of the removed member goes");
+    waited
+        .await
+        .expect("the Lease of the removed member is deleted");
     assert!(cluster_info_has(&c, balancer).await);
     a.tasks.stop().await;
     b.tasks.stop().await;

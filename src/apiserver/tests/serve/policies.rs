@@ -237,7 +237,11 @@ async fn a_token_is_valid_while_its_secret_contains_it() {
         "data": {"token": STANDARD.encode(&token)}});
     let secrets = format!("{NAMESPACE}/secrets");
     create(&c, &secrets, secret).await;
-    assert_eq!(send_request().await, 403, "it is known, and may do nothing");
+    assert_eq!(
+        send_request().await,
+        403,
+        "the token authenticates, but has no permissions"
+    );
     let path = format!("{secrets}/s");
     let used = c.request(Method::GET, &path, Value::Null).await.json();
     assert!(used["metadata"]["labels"]["kubernetes.io/legacy-token-last-used"].is_string());

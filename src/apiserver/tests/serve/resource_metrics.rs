@@ -97,7 +97,10 @@ async fn metrics_are_those_of_the_kubelets() {
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
     let path = &format!("{services}/v1beta1.metrics.k8s.io");
     let own = c.request(Method::GET, path, Value::Null).await;
-    assert_eq!(own.status, 404, "a chart can create it");
+    assert_eq!(
+        own.status, 404,
+        "the built-in metrics have no APIService, so a manifest can create one"
+    );
     let server = json!({"namespace": "kube-system", "name": "metrics-server", "port": 443});
     let service = json!({
         "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": "v1beta1.metrics.k8s.io"},

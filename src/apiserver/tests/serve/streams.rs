@@ -78,7 +78,11 @@ async fn logs_are_streamed_over_websocket() {
     for protocol in ["", "binary.k8s.io"] {
         let (chosen, messages) = log_over_websocket(&c, protocol).await;
         assert_eq!(chosen.unwrap_or_default(), protocol);
-        assert_eq!(messages[0], Message::binary(""), "it begins at once");
+        assert_eq!(
+            messages[0],
+            Message::binary(""),
+            "an empty message marks the start of the stream"
+        );
         let log: Vec<u8> = messages.into_iter().flat_map(Message::into_data).collect();
         assert_eq!(log, b"one\ntwo\n");
     }

@@ -1,4 +1,5 @@
-//! Watches from a revision that has left the watch cache: they are served from the store's history only while that is cheap.
+//! Tests watches from a revision that has left the watch cache: they are served from the store's history only while that is cheap. Runs an
+//! API server with an in-memory store.
 
 use super::*;
 

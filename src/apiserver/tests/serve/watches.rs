@@ -35,7 +35,7 @@ async fn a_bookmark_does_not_overtake_queued_events() {
     let api = c.running.in_process.clone();
     let mut watch = unread_watch(&c, EVENTS).await;
     let upto = api.progress().await.expect("the store answers");
-    // The budget is for one poll, so nothing may wait in between.
+    // Tokio renews the cooperative budget whenever the task yields, so this loop must await nothing but the watch.
     let mut received = 0;
     let bookmark = tokio::time::timeout(DEADLINE, async {
         loop {

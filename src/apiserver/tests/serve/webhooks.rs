@@ -80,7 +80,7 @@ impl Webhooks {
         webhooks
     }
 
-    /// An error closes the connection.
+    /// Responds to a review; the URL path selects the behaviour. An error closes the connection.
     async fn answer(
         &self,
         request: Request<Incoming>,
@@ -179,7 +179,7 @@ impl Webhooks {
         plain(200, answer.to_string())
     }
 
-    /// A webhook of a configuration.
+    /// An entry for a webhook configuration that calls `path` on this server for `resource`. `fields` override the defaults.
     pub(super) fn webhook(&self, path: &str, resource: &str, fields: Value) -> Value {
         let mut webhook = json!({
             "name": format!("{path}.example.com"), "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 5,
@@ -390,7 +390,7 @@ async fn bad_webhooks_cost_only_their_requests() {
         let created = c.request(Method::POST, CONFIGMAPS, configmap(path)).await;
         assert_eq!(created.status, 201, "{path}: {:?}", created.body);
         let deleted = c.request(Method::DELETE, &configuration, Value::Null).await;
-        assert_eq!(deleted.status, 200, "no webhook keeps its configuration");
+        assert_eq!(deleted.status, 200, "a faulty webhook does not block the deletion of its configuration");
     }
     // A patch that cannot be applied is an error, whatever the `failurePolicy` is.
     for path in ["impossible", "type"] {

@@ -27,7 +27,7 @@ pub trait SecretPatcher: Send + Sync {
     /// Applies a JSON merge patch.
     ///
     /// # Errors
-    /// The Secret does not exist, or the store takes no writes now.
+    /// The Secret does not exist, or the store cannot accept writes now.
     async fn patch_secret(
         &self,
         namespace: &str,

@@ -25,7 +25,7 @@ pub const POD_TOKEN_SECONDS: i64 = 3607;
 pub struct IssuedToken {
     /// The `TokenRequest` with its status.
     pub request: Value,
-    /// A warning for the client, if the token has a shorter life than requested.
+    /// A warning for the client, if the token has a shorter lifetime than requested.
     pub warning: Option<String>,
 }
 

@@ -1,4 +1,5 @@
-//! Tests that the cost limit stops CEL expressions that would take very long or exhaust memory.
+//! Tests that the cost limit stops CEL expressions that would take very long or exhaust memory. In the expressions, a single capital letter
+//! (`N`, `L`, `V`) is a placeholder that the test replaces with a large or deep value.
 
 use super::evaluate_within;
 use crate::{Environment, EvaluationError, Program};

@@ -99,7 +99,9 @@ fn wrong_patches_are_refused_with_their_place() {
     }
     for source in ["Object{}", "Object", "jsonpatch.escapeKey('a')"] {
         let elsewhere = Program::compile(&Environment::new(), source);
-        let problem = elsewhere.expect_err("only patches have it").to_string();
+        let problem = elsewhere
+            .expect_err("patch types are not enabled")
+            .to_string();
         assert!(problem.contains("undeclared reference"), "{problem}");
     }
     for source in [

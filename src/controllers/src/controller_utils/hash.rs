@@ -3,7 +3,7 @@
 /// Upstream's alphabet of `SafeEncodeString`: without vowels, so that hashes do not contain words.
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// The FNV-1a hash of a text and the collision count, if there is one.
+/// The FNV-1a hash of a text and the collision count, if there is one, encoded with [`ALPHABET`].
 pub(crate) fn safe_hash(text: &str, collision_count: Option<i32>) -> String {
     let count = collision_count.map(|n| n.to_string()).unwrap_or_default();
     let sum = text

@@ -290,7 +290,7 @@ mod tests {
         );
         let latest = created(&plan(&irregular, &[], at("10:31:00")));
         assert_eq!(latest.as_deref(), Some("2026-12-21T10:30:00Z"));
-        // Otherwise a Job would be started for each missed time of the afternoon, one after the other.
+        // No Job starts during a gap in the schedule. Otherwise one would be started for each missed time of the afternoon, one after the other.
         let office_hours = cron_job(
             json!({"schedule": "*/5 8-18 * * *"}),
             json!({"lastScheduleTime": "2026-12-21T16:00:00Z"}),

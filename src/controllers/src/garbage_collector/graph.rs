@@ -507,7 +507,7 @@ mod tests {
         assert_eq!(
             plan(&g, "c"),
             Some(Command::EnqueueDependents(vec!["d".into()])),
-            "one that is not of the circle is waited for"
+            "a dependent outside the cycle blocks the deletion"
         );
         let mut own = deleting(node("x", &["x"]), FOREGROUND);
         own.name = "its own owner".into();
@@ -543,7 +543,7 @@ mod tests {
         assert_eq!(
             g.set(node("q", &["rs"])),
             ["q"],
-            "an owner of another namespace is none"
+            "an owner in another namespace does not count"
         );
         assert!(matches!(
             g.plan("q", &set(&[]), &set(&[])),

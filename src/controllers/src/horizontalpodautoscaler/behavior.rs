@@ -1,5 +1,5 @@
 //! Applies `spec.behavior` of a HorizontalPodAutoscaler to the replica count that its metrics propose: stabilization windows, scaling
-//! policies, and `minReplicas` and `maxReplicas`. No I/O.
+//! policies, and `minReplicas` and `maxReplicas`. That count is a *proposal* (upstream's recommendation). No I/O.
 
 use jiff::{SignedDuration, Timestamp};
 

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::plan::Replicas;
 use crate::custom_resources::CustomResourceDefinition;
 
-/// How often a write is tried again after a conflict.
+/// How many times a write is retried after a conflict.
 const CONFLICT_RETRIES_MAX: usize = 5;
 
 /// The resource of a group and kind.

@@ -119,7 +119,7 @@ pub(crate) mod tests {
         profile: &Profile,
         usages: &[&str],
     ) -> CertificateSigningRequest {
-        let text = request(profile).expect("asked").request_pem;
+        let text = request(profile).expect("a certificate request").request_pem;
         let object = json!({
             "metadata": {"name": "csr-1", "uid": "u", "creationTimestamp": "2030-01-01T00:00:00Z"},
             "spec": {

@@ -1,4 +1,4 @@
-//! Typed views of [`NodeView`] and [`Lease`] objects: the fields that the controllers read. No I/O.
+//! Typed views of Nodes ([`NodeView`]) and Leases: the fields that the controllers read. No I/O.
 
 use std::collections::BTreeMap;
 

@@ -136,7 +136,7 @@ impl VolumeSnapshotContent {
         resource("volumesnapshotcontents", "VolumeSnapshotContent", false)
     }
 
-    /// Whether this is a snapshot of a local volume.
+    /// Whether this is a snapshot of a local volume: a directory on a node, from the built-in provisioner.
     pub fn is_local(&self) -> bool {
         self.spec.driver == PROVISIONER
     }

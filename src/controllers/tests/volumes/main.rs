@@ -1,5 +1,5 @@
 //! Tests of the controllers of claims and volumes against the in-memory `FakeApi`. The tests make the writes of the scheduler and the
-//! kubelet.
+//! kubelet. A local volume is a directory on a node, from the built-in provisioner `kontiki.dev/local`.
 
 mod binding;
 #[path = "../support/fixture.rs"]
@@ -85,7 +85,7 @@ async fn a_local_volume_is_provisioned_on_the_selected_node_and_removed_with_its
     let mut deleted = bound;
     deleted["metadata"]["deletionTimestamp"] = "2026-12-21T00:00:00Z".into();
     fake.put(claims, deleted);
-    fake.wait_for(known::events(), "tell of the volume", |e| {
+    fake.wait_for(known::events(), "report the provisioning", |e| {
         e.iter().any(|e| e["reason"] == "ProvisioningSucceeded")
     })
     .await;
@@ -176,12 +176,16 @@ async fn a_volumeattributesclass_is_deleted_when_no_claim_and_no_volume_uses_it(
     }
     let is_gone =
         |name: &'static str| move |all: &[Value]| all.iter().all(|c| c["metadata"]["name"] != name);
-    fake.wait_for(classes, "lose the unused one", is_gone("unused"))
-        .await;
+    fake.wait_for(
+        classes,
+        "no longer include the unused class",
+        is_gone("unused"),
+    )
+    .await;
     fake.remove(claims, "ns", "data");
     assert!(
         fake.object(classes, "", "gold").is_some(),
-        "a volume has it"
+        "a volume still uses the class"
     );
     fake.remove(volumes, "", "v");
     fake.wait_for(classes, "be gone", <[Value]>::is_empty).await;
@@ -225,7 +229,7 @@ async fn a_csi_volume_is_attached_for_its_pod_and_detached_when_the_node_has_unm
     };
     set_in_use(json!([name]));
     fake.remove(known::pods(), "ns", "p");
-    fake.wait_for(known::events(), "tell of the attachment", |e| {
+    fake.wait_for(known::events(), "report the attachment", |e| {
         e.iter().any(|e| e["reason"] == "SuccessfulAttachVolume")
     })
     .await;
@@ -287,9 +291,11 @@ async fn a_claim_without_a_class_gets_a_default_that_is_created_later() {
         known::storageclasses(),
         json!({"metadata": {"name": "late", "annotations": annotations}}),
     );
-    fake.wait_for(known::persistentvolumeclaims(), "got the class", |c| {
-        c[0]["spec"]["storageClassName"] == "late"
-    })
+    fake.wait_for(
+        known::persistentvolumeclaims(),
+        "have the default class",
+        |c| c[0]["spec"]["storageClassName"] == "late",
+    )
     .await;
     tasks.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Tests of the ResourceClaim controller against the in-memory `FakeApi`.
+//! Tests of the ResourceClaim controller against the in-memory `FakeApi`. `start`, from `main.rs`, runs it with the volume controllers.
 
 use super::*;
 
@@ -27,7 +27,7 @@ async fn a_claim_from_a_template_is_created_once_and_ends_with_its_pod() {
         &json!({"name": "gpu", "resourceClaimTemplateName": "t"}),
     );
     let is_failure = |e: &Value| e["reason"] == "FailedResourceClaimCreation";
-    fake.wait_for(known::events(), "miss the template", |e| {
+    fake.wait_for(known::events(), "report the missing template", |e| {
         e.iter().any(is_failure)
     })
     .await;

@@ -1,4 +1,5 @@
 //! Tests of snapshots and clones of local volumes against the in-memory `FakeApi`. The tests answer copy requests in place of the kubelet.
+//! A local volume is a directory on a node; requests to copy or discard one, and their results, are annotations of the Node.
 
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
@@ -59,7 +60,7 @@ async fn answer_copy(fake: &FakeApi, prefix: &str, result: Value) -> (String, Va
         let all: serde_json::Map<String, Value> = all.ok()?;
         all.into_iter().find(|(name, _)| name.starts_with(prefix))
     };
-    fake.wait_for(known::nodes(), "had a copy to make", |n| {
+    fake.wait_for(known::nodes(), "have a copy request", |n| {
         request(n).is_some()
     })
     .await;
@@ -140,7 +141,7 @@ async fn a_snapshot_is_taken_restored_and_removed() {
         (&status["restoreSize"], &status["error"]),
         (&json!("1Gi"), &Value::Null)
     );
-    fake.wait_for(claims, "lost the protection", |c| finalizers(c) == 1)
+    fake.wait_for(claims, "have no snapshot finalizer", |c| finalizers(c) == 1)
         .await;
 
     // The snapshot stays until the claim has its data.
@@ -160,7 +161,7 @@ async fn a_snapshot_is_taken_restored_and_removed() {
     assert_eq!(request["source"], *directory);
     wait_for_phase(&fake, "Bound").await;
 
-    fake.wait_for(known::nodes(), "had a snapshot to remove", |n| {
+    fake.wait_for(known::nodes(), "have a discard request", |n| {
         n[0]["metadata"]["annotations"][DISCARD_REQUESTS] == *directory
     })
     .await;

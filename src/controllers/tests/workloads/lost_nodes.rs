@@ -87,7 +87,9 @@ async fn the_pod_of_a_deleted_node_fails_as_disrupted() {
     fake.put(known::pods(), pod);
     let tasks = start_paused(&fake, "pod-garbage-collector");
     sleep(Duration::from_secs(90)).await;
-    let pod = fake.object(known::pods(), "ns", "p").expect("it is held");
+    let pod = fake
+        .object(known::pods(), "ns", "p")
+        .expect("the finalizer keeps the pod");
     assert!(pod["metadata"]["deletionTimestamp"].is_string());
     assert_eq!(pod["status"]["phase"], "Failed");
     assert_eq!(pod["status"]["conditions"][0]["reason"], "DeletionByPodGC");

@@ -1,4 +1,4 @@
-//! DNS over TCP, with many requests on a connection.
+//! Serves DNS over TCP: accepts connections up to a limit, and answers the requests of each connection in order.
 
 use std::collections::HashMap;
 use std::io::ErrorKind;

@@ -1,4 +1,5 @@
-//! Tests DNS forwarding against fake upstream resolvers that are slow, broken, without EDNS, or looping.
+//! Tests DNS forwarding against fake upstream resolvers that are slow, broken, without EDNS, or looping. `TestServer`, from `tests.rs`,
+//! runs the cluster DNS on loopback; its sample Service `away` is an ExternalName for `example.test`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -119,7 +120,7 @@ async fn a_silent_resolver_is_skipped_and_later_tried_last() {
     let started = std::time::Instant::now();
     assert_eq!(server.lookup("a.test.").await, ["a.test. 192.0.2.7"]);
     assert!(
-        started.elapsed() < Duration::from_secs(4), // clients wait for five
+        started.elapsed() < Duration::from_secs(4), // clients time out after five seconds
         "{:?}",
         started.elapsed()
     );

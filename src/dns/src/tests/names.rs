@@ -1,4 +1,5 @@
-//! Tests the records of the cluster's zone that go beyond the Kubernetes DNS specification, and that clients expect from CoreDNS.
+//! Tests the records of the cluster's zone that go beyond the Kubernetes DNS specification, and that clients expect from CoreDNS. No I/O.
+//! The sample Services, from `tests.rs`, are `nginx` (ClusterIP), `db` and `empty` (headless), and `away` (ExternalName).
 
 use super::*;
 

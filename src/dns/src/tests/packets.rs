@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::message::{self, Parsed};
 
-/// Names of labels that have a meaning in the zone.
+/// Generates names from labels that have a meaning in the cluster's zone.
 fn a_name() -> impl Strategy<Value = String> {
     let pieces = [
         "cluster.local",

@@ -1,4 +1,5 @@
-//! Tests the DNS server over UDP and TCP: message sizes, pipelining, connection limits, invalid requests and metrics.
+//! Tests the DNS server over UDP and TCP: message sizes, pipelining, connection limits, invalid requests and metrics. `TestServer`,
+//! from `tests.rs`, runs it on loopback with a fake API and sample Services.
 
 use hickory_proto::op::{Edns, MessageType, OpCode};
 use hickory_proto::rr::DNSClass;

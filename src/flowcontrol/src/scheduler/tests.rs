@@ -6,7 +6,7 @@ use super::*;
 
 const HALF: Duration = Duration::from_millis(500);
 
-/// A level with this many of the 100 seats, as the mandatory ones have no shares here.
+/// A level with queues and these concurrency shares. `spec` overrides fields of `spec.limited`. The levels of a test divide 100 seats.
 fn level(name: &str, shares: u32, spec: &Value) -> PriorityLevel {
     let mut limited = json!({
         "nominalConcurrencyShares": shares,
@@ -66,11 +66,15 @@ fn a_level_lends_free_seats_and_gets_its_own_at_once() {
     let many = send(&mut s, "borrower", GREEDY, 200);
     assert_eq!(seats_in_use(&s, "borrower"), 30 + 30);
     send(&mut s, "limited", GREEDY, 50);
-    assert_eq!(seats_in_use(&s, "limited"), 10, "all are lent");
+    assert_eq!(
+        seats_in_use(&s, "limited"),
+        10,
+        "all lendable seats are already borrowed"
+    );
     let own = send(&mut s, "lender", MODEST, 60);
     assert!(
         own.iter().all(|a| a.is_started),
-        "it does not wait for what it has lent"
+        "the lender does not wait for the seats that it has lent"
     );
     // Borrowed seats that are released return to the lending level.
     for done in many.iter().filter(|a| a.is_started).take(40) {
@@ -148,7 +152,7 @@ fn a_deleted_level_finishes_its_requests() {
     assert!(!s.levels.contains_key("old"));
     let late = s
         .arrive(HALF, "old", 1, 1, "late")
-        .expect("another level takes it");
+        .expect("catch-all admits the request");
     assert_eq!(&*late.ticket.level, CATCH_ALL);
 }
 
@@ -187,5 +191,8 @@ fn nodes_keep_their_seats_while_all_others_are_busy() {
     let leases = send(&mut s, "node-high", MODEST, 98);
     assert!(leases.len() == 98 && leases.iter().all(|a| a.is_started));
     let in_use: u32 = s.levels().map(|l| l.counts().seats_in_use).sum();
-    assert!(in_use < 750, "only what is lent comes on top: {in_use}");
+    assert!(
+        in_use < 750,
+        "only lent seats exceed the server's limit: {in_use}"
+    );
 }

@@ -1,4 +1,5 @@
-//! Writes events about the parts of Ingresses that have no effect, and about unusable certificates of Gateways.
+//! Records Kubernetes Events about the parts of Ingresses that have no effect, and about unusable certificates of Gateways. Both come from
+//! the `GatewayPlan`, the translation of these objects into the proxy's configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,5 @@
-//! Writes the status of Gateways, routes and BackendTLSPolicies.
+//! Writes the status of Gateways, routes and BackendTLSPolicies to the API. It is derived from the `GatewayPlan`, the translation of these
+//! objects into the proxy's configuration, and from the addresses and ports of the nodes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -22,7 +22,7 @@ struct ClassController {
     client: Client,
 }
 
-/// Starts the controller. `is_served` is false if the gateway is switched off.
+/// Starts the controller.
 pub(super) fn start(api: &Arc<dyn Api>, is_served: bool, tasks: &Tasks) {
     let queue: WorkQueue<()> = WorkQueue::default();
     let classes = Informer::<IngressClassView>::default();

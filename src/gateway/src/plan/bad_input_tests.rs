@@ -1,4 +1,5 @@
-//! Unit tests of the plan for unusable certificates, and for settings that would be unsafe to ignore.
+//! Unit tests of `GatewayPlan`, which computes the proxy's configuration from in-memory objects, for unusable certificates and for
+//! settings that would be unsafe to ignore. The objects are in the namespace `shop`, which also has the Services `a` and `b`.
 
 use std::time::Duration;
 
@@ -64,7 +65,7 @@ fn listeners_that_require_client_certificates_are_not_served() {
 #[test]
 fn names_in_endpoint_slices_are_no_addresses() {
     let [service, (kind, mut slice)] = service("local", "127.0.0.1");
-    // The API refuses loopback and link-local addresses only in slices of addresses.
+    // The API refuses loopback and link-local addresses only in IPv4 and IPv6 slices.
     slice["addressType"] = "FQDN".into();
     let web = route("r", &[], &json!([{"backendRefs": to("local")}]));
     let all = gateway(&http_listener()).into_iter();

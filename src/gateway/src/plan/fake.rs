@@ -1,4 +1,5 @@
-//! Test helpers for the gateway's plan: in-memory API objects, and a simulation of how the proxy routes a request.
+//! Test helpers for `GatewayPlan`, which computes the proxy's configuration: in-memory API objects, and a simulation of how the proxy routes
+//! a request.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;

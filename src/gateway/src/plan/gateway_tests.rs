@@ -1,4 +1,6 @@
-//! Unit tests of the plan for Gateway API objects: route matching, attachment to listeners, ReferenceGrants, certificates and TLS policies.
+//! Unit tests of `GatewayPlan`, which computes the proxy's configuration, for Gateway API objects: route matching, attachment to listeners,
+//! ReferenceGrants, certificates and TLS policies. The outcome of a simulated request is a status code or a list of backends, each as
+//! `NAMESPACE/SERVICE:PORT*WEIGHT`.
 
 use kontiki_api::object::text;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;

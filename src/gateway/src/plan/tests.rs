@@ -1,4 +1,6 @@
-//! Unit tests of the plan for Ingresses: path and host matching, ingress-nginx annotations, canaries, TLS and incremental updates.
+//! Unit tests of `GatewayPlan`, which computes the proxy's configuration, for Ingresses: path and host matching, ingress-nginx annotations,
+//! canaries, TLS and incremental updates. The outcome of a simulated request is a status code, or the filters followed by the backends,
+//! each as `NAMESPACE/SERVICE:PORT*WEIGHT`.
 
 use serde_json::{Value, json};
 

@@ -302,7 +302,7 @@ mod tests {
         let all: Vec<SocketAddr> = set.endpoints.iter().map(|e| e.address).collect();
         assert_eq!(
             set.choose(&all[1..])
-                .expect("better than none")
+                .expect("a failed endpoint is the last resort")
                 .0
                 .address
                 .port(),

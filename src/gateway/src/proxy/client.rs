@@ -1,4 +1,4 @@
-//! The per-connection state of a client of the proxy.
+//! The per-connection state of a client of the gateway's proxy, which the requests of that connection share. No I/O.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::headers::ClientHeaders;
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) address: IpAddr,
-    /// Whether the client is a proxy whose `X-Forwarded-*` headers are believed.
+    /// Whether the client is a proxy whose `X-Forwarded-*` headers are trusted.
     pub(crate) is_trusted_proxy: bool,
     /// The listener port that the client connected to.
     pub(crate) port: u16,

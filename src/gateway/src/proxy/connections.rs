@@ -223,7 +223,10 @@ pub(crate) struct Http2Stream {
 /// The open connections to an endpoint.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
-    #[allow(clippy::vec_box, reason = "a request would move a kilobyte")]
+    #[allow(
+        clippy::vec_box,
+        reason = "without the box, each request would copy a kilobyte"
+    )]
     http1: Mutex<Vec<Box<Http1Connection>>>,
     http2: Mutex<Vec<Http2Connection>>,
     /// Requests that arrive while a connection is opened wait for it.

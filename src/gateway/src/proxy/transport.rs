@@ -64,7 +64,7 @@ impl AsyncWrite for ReplayStream {
     ) -> Poll<Result<usize>> {
         let stream = Pin::new(&mut self.stream);
         match bufs {
-            // `send` bypasses the file layer of the kernel, which `writev` passes.
+            // One buffer is written with `send`, which is faster than `writev` because it bypasses the kernel's file layer.
             [only] => stream.poll_write(cx, only),
             _ => stream.poll_write_vectored(cx, bufs),
         }

@@ -65,7 +65,12 @@ async fn requests_are_sent_again_only_where_that_is_safe() {
             closed_port(),
         ),
         ("an endpoint resets", &retried, GET, resets),
-        ("the route repeats a status", &on_status, POST, unavailable),
+        (
+            "the route retries on a status",
+            &on_status,
+            POST,
+            unavailable,
+        ),
     ] {
         gateway.serve(vec![route.clone()], endpoints(&[endpoint, echo]));
         for _ in 0..10 {

@@ -1,4 +1,5 @@
-//! The addresses of clients behind a load balancer. All connections of these tests come from 127.0.0.1.
+//! Tests how the proxy determines the address of a client behind a load balancer, from `X-Forwarded-For` or the PROXY protocol. All
+//! connections of these tests come from 127.0.0.1.
 
 use kontiki_gateway::config::{Filter, HttpRoute, ListenerProtocol, ValueMatch};
 use kontiki_gateway::proxy::TrustedProxies;

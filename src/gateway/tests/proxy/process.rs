@@ -85,7 +85,7 @@ async fn the_process_is_replaced_without_a_failed_request() {
     idle.write_all(request.as_bytes()).await.expect("sent");
     assert_ne!(idle.read(&mut [0; 4096]).await.expect("a response"), 0);
 
-    // The next agent starts its own process. The previous process serves until then.
+    // Simulates a restart of the supervisor, which then starts a new proxy process. The previous process serves until then.
     tasks.stop().await;
     assert_eq!(status(&exchange(address, GET).await), "200");
     let first = pid();
@@ -113,7 +113,10 @@ async fn the_process_is_replaced_without_a_failed_request() {
     GatewayProxy::remove(dir.path());
     let deadline = Instant::now() + DEADLINE;
     while status(&exchange(address, GET).await) != "200" {
-        assert!(Instant::now() < deadline, "it does not come back");
+        assert!(
+            Instant::now() < deadline,
+            "the proxy process is not restarted"
+        );
     }
     tasks.stop().await;
     GatewayProxy::remove(dir.path());

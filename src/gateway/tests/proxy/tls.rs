@@ -110,7 +110,7 @@ async fn a_new_certificate_serves_new_connections_and_interrupts_none() {
         for round in 0.. {
             let mut stream = connect(gateway.port, "shop.example.com", &[&old, &new])
                 .await
-                .expect("one of both");
+                .expect("the old or the new certificate");
             assert_eq!(status(&get(&mut stream).await), "200", "round {round}");
             if is_changed.load(Ordering::SeqCst) && round > 20 {
                 return;

@@ -55,7 +55,7 @@ pub trait Vxlans: Send + Sync + 'static {
     /// otherwise.
     async fn ensure_vxlan(&self, vxlan: &Vxlan) -> Result<(), LinkError>;
 
-    /// The forwarding database of a link: the remote host of each MAC address.
+    /// The forwarding database (FDB) of a link: the remote host of each MAC address.
     async fn forwarding(&self, link: &str) -> Result<BTreeMap<Mac, IpAddr>, LinkError>;
 
     /// Adds or replaces a forwarding entry.

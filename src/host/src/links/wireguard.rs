@@ -1,4 +1,5 @@
-//! WireGuard links, which encrypt IP packets and send them to peers in UDP packets (<https://www.wireguard.com/protocol/>).
+//! The trait and types for WireGuard links, which encrypt IP packets and send them to peers in UDP packets
+//! (<https://www.wireguard.com/protocol/>). `rt/wireguard.rs` implements the trait with netlink.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

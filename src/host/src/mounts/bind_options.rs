@@ -1,4 +1,4 @@
-//! [`BindOptions`]: the options of mount(8) that belong to a mount and not to its file system.
+//! [`BindOptions`]: the options of mount(8) that belong to a mount and not to its file system. No I/O.
 
 use rustix::fs::StatVfsMountFlags;
 use rustix::mount::MountFlags;

@@ -53,7 +53,7 @@ fn link(host: &NetworkNamespace) -> Link {
         tasks.stop().await;
         link
     });
-    link.expect("answered").expect("there")
+    link.expect("netlink responds").expect("the link exists")
 }
 
 fn add_temporary(host: &NetworkNamespace, address: IpAddr, seconds: u64) {
@@ -75,7 +75,7 @@ fn an_address_is_found_announced_and_removed_by_the_kernel() {
     let own = link(&one);
     let probe = |address, timeout| {
         let answer = one.inside(|| PacketNeighbours::open().probe(&own, address, timeout));
-        answer.expect("asked")
+        answer.expect("the probe is sent")
     };
     for (address, remote, source) in [
         ("192.0.2.100", "192.0.2.1", "192.0.2.2"),

@@ -94,7 +94,10 @@ async fn a_dropped_future_leaves_a_usable_connection() {
             assert!(list.as_mut().poll(&mut context).is_pending());
         }
         drop(list);
-        let info = ipvs.info().await.expect("its own answer");
+        let info = ipvs
+            .info()
+            .await
+            .expect("the reply belongs to this request");
         assert_eq!(info.version, (1, 2, 1), "after {polls} polls");
     }
     assert_eq!(ipvs.services().await.expect("listed").len(), 300);

@@ -119,7 +119,7 @@ fn counters_are_read_in_64_bits_where_the_kernel_has_them() {
             service::write(w, &service);
             stats(w);
         });
-        observed::read_service(Value(&bytes)).expect("understood")
+        observed::read_service(Value(&bytes)).expect("a valid service")
     };
     let both = entry(&|w| {
         w.attribute(ids::service::STATS, &narrow);

@@ -38,7 +38,7 @@ impl Namespace {
     }
 
     pub(crate) fn file(&self) -> File {
-        File::open(format!("/run/netns/{}", self.0)).expect("it is there")
+        File::open(format!("/run/netns/{}", self.0)).expect("the namespace file exists")
     }
 
     pub(crate) fn ip(&self, arguments: &str) {

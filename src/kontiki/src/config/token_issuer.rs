@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use kontiki_apiserver::TokenIssuer;
 
-/// The issuer with these URLs, of which the first is in new tokens. The URL in the cluster's own domain is always accepted, so that
+/// The issuer with these URLs; the first is the `iss` claim of new tokens. The URL in the cluster's domain is always accepted, so that
 /// running pods keep their access when the cluster gets a public URL.
 pub(super) fn resolve(
     urls: Option<Vec<String>>,

@@ -238,7 +238,7 @@ mod tests {
         // The master waits to join until it is bootstrapped. Then it runs `kontiki server`, the command of a master, which creates the
         // cluster.
         assert_eq!(api.launch(&master).arguments[0], "join");
-        api.bootstrap(init(&ca)).expect("it begins here");
+        api.bootstrap(init(&ca)).expect("the bootstrap is accepted");
         api.config_changed().await;
         assert_eq!(api.launch(&master).arguments, ["server"]);
         api.console.update(|s| s.health = console::READY.into());

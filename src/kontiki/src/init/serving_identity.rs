@@ -74,6 +74,10 @@ mod tests {
         assert_eq!(loaded(), own.cert_pem);
         write("kubelet.crt", &node.cert_pem);
         write("kubelet.key", &node.key_pem);
-        assert_eq!(loaded(), node.cert_pem, "that of a master");
+        assert_eq!(
+            loaded(),
+            node.cert_pem,
+            "the kubelet certificate of a master"
+        );
     }
 }

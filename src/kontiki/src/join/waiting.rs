@@ -1,7 +1,7 @@
 //! `kontiki join --wait`: waits until a master answers.
 //!
-//! Meanwhile the port of the API server forwards to the machine API, so that `kontiki machine bootstrap` reaches a master through the load
-//! balancer of the API servers.
+//! Meanwhile the port of the API server forwards to the machine API (the administration API of Kontiki's operating system), so that
+//! `kontiki machine bootstrap` reaches a master through the load balancer of the API servers.
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -103,7 +103,7 @@ mod tests {
             client.write_all(b"hello").await.expect("sent");
             let (mut server, _) = machine.accept().await.expect("forwarded");
             let mut heard = [0; 5];
-            server.read_exact(&mut heard).await.expect("heard");
+            server.read_exact(&mut heard).await.expect("received");
             assert_eq!(&heard, b"hello");
             client
         };

@@ -214,7 +214,10 @@ pub(super) mod tests {
         let machine_config = |name: &str| crate::machine::read(&dir.path().join(name)).expect(name);
         let [bootstrap, master, worker] =
             [BOOTSTRAP, "master.yaml", "worker.yaml"].map(machine_config);
-        let init = bootstrap.cluster.init.expect("it begins the cluster");
+        let init = bootstrap
+            .cluster
+            .init
+            .expect("the bootstrap file has `cluster.init`");
         assert_eq!(
             (master.cluster.token, worker.cluster.token),
             (init.master_token, init.worker_token)

@@ -300,7 +300,10 @@ mod tests {
         assert_eq!(now, Ok(ready));
         let back = status("3", "root-a", "starting");
         let e = see([Ok(still), away(), Ok(starts.clone()), Ok(back)]).await;
-        assert!(e.expect_err("it is back").contains("has rolled back"));
+        assert!(
+            e.expect_err("the machine booted the old slot")
+                .contains("has rolled back")
+        );
         let e = see([away(), away(), away(), Ok(starts)]).await;
         assert!(e.expect_err("it hangs").contains("after 15 minutes"));
     }

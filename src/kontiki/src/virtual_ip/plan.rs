@@ -158,7 +158,7 @@ mod tests {
         for _ in 0..40 {
             claim = claim.probed(Some(OWNER));
             reported.extend(claim.conflict().map(|_| waited));
-            waited += delay(true, claim).expect("it is asked again");
+            waited += delay(true, claim).expect("the leader probes again");
         }
         // A hung master would have lost the address by this time.
         assert_eq!(reported.len(), 1);

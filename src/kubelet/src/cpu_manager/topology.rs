@@ -171,7 +171,11 @@ mod tests {
             taken("0,2-3,6-7"),
             "a whole node and one more"
         );
-        assert_eq!(take("1-7", 1), taken("4"), "the core is broken already");
+        assert_eq!(
+            take("1-7", 1),
+            taken("4"),
+            "the core is partly used already"
+        );
         assert_eq!(take("1-7", 4), taken("2-3,6-7"));
         assert_eq!(take("1-2", 3), None);
     }

@@ -27,7 +27,7 @@ pub(crate) struct DeviceChoice {
 }
 
 impl DeviceChoice {
-    /// The devices from which the plugin can choose, the fixed ones included; `None` if all are fixed.
+    /// The devices from which the plugin can choose, including `must_include`; `None` if no choice is left.
     pub(crate) fn available(&self) -> Option<DeviceIds> {
         let all = self.fixed.iter().chain(&self.candidates);
         (self.fixed.len() < self.count).then(|| all.cloned().collect())
@@ -51,8 +51,7 @@ impl DevicePool {
         self.devices.get(id).map(|d| d.nodes).unwrap_or_default()
     }
 
-    /// Returns topology hints for the sets of NUMA nodes that have `count` devices; `None` if the plugin reports no NUMA nodes. `machine`
-    /// is the set of all NUMA nodes.
+    /// Returns topology hints for the sets of NUMA nodes that have `count` devices; `None` if the plugin reports no NUMA nodes.
     pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Option<Vec<Hint>> {
         let nodes_of = |ids: &DeviceIds| ids.iter().map(|id| self.position(id)).collect();
         let units = ResourceNumaAffinity {

@@ -37,7 +37,7 @@ async fn register(
 ) -> RegistrationStatus {
     driver.state.lock().registered = None;
     plugin_watcher::start(root, vec![drivers.clone()], tasks);
-    until("the driver has an answer", || {
+    until("the driver has received its registration status", || {
         driver.state.lock().registered.is_some()
     })
     .await;

@@ -1,4 +1,6 @@
 //! Tests of the eviction manager with a test kubelet, a fake runtime and fake node statistics.
+//!
+//! `put_pod` takes the pod's name, fields of its spec, and fields of its only container.
 
 use kontiki_api::catalogue::known;
 use serde_json::json;

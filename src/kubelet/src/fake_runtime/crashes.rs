@@ -1,4 +1,4 @@
-//! Crashes of the containers and sandboxes of a [`FakeRuntime`], and its contents for checks of invariants.
+//! Test helpers that crash containers and sandboxes of the in-memory [`FakeRuntime`], and list its contents for invariant checks.
 
 use super::FakeRuntime;
 use crate::cri::v1;

@@ -1,4 +1,5 @@
-//! The conditions that hold under faults, and after them. Each function returns the first difference.
+//! The invariants that the kubelet's fault injection test checks during and after faults. Each function reads the fakes of a node, and
+//! returns the first violation.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -26,7 +27,7 @@ fn is_empty<T: Debug>(what: &str, items: impl IntoIterator<Item = T>) -> Result<
 
 /// No container runs twice or without its volumes, no mount is abandoned, and the driver is called in the order of CSI.
 pub(super) fn check_safety_invariants(node: &FaultyNode) -> Result<(), String> {
-    // The containers that are alive both before and after the list of mounts were alive when it was read.
+    // A container that is alive both before and after the mounts are listed was alive during the listing.
     let before = node.runtime.live_containers();
     let mounts = node
         .mounts
@@ -35,7 +36,7 @@ pub(super) fn check_safety_invariants(node: &FaultyNode) -> Result<(), String> {
     let after = node.runtime.live_containers();
     let mut names = BTreeSet::new();
     let doubled = after.iter().filter(|c| !names.insert((&c.pod, &c.name)));
-    is_empty("doubled containers", doubled)?;
+    is_empty("containers that run twice", doubled)?;
     let volumes = after
         .iter()
         .filter(|c| before.contains(c))
@@ -48,7 +49,7 @@ pub(super) fn check_safety_invariants(node: &FaultyNode) -> Result<(), String> {
         "volumes of running containers that are not mounted",
         missing,
     )?;
-    // The kernel refuses to remove a mount point, and the fake cannot.
+    // The kernel refuses to remove a mount point. The fake cannot prevent that, so it is checked here.
     let is_mounted = |path: &Path| node.mounts.is_mounted(path).expect("it is a fake");
     let removed = mounts.iter().filter(|m| !m.exists() && is_mounted(m));
     is_empty("mount points that were removed", removed)?;

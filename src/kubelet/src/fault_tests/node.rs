@@ -1,4 +1,5 @@
-//! [`FaultyNode`]: the fakes that outlive a kubelet, and a kubelet that can be killed.
+//! [`FaultyNode`]: the fixture of the fault injection test. It has a kubelet that can be killed, and fakes that outlive the kubelet: API
+//! server, container runtime, CSI driver, mounts and cgroups. Its files are in a temporary directory.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The pods of a scenario, and the objects that they need.
+//! Generates the random pods of the kubelet's fault injection test, and stores the objects that their volumes need in the fake API server.
 
 use kontiki_api::catalogue::{self, known};
 use kontiki_reconcile::fake::FakeApi;

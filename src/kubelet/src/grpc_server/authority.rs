@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn nothing_but_the_authority_is_changed() {
-        // `code` is the Huffman flag, and `x` is the byte that fills the authority values.
+        // `fill_byte` fills the authority values. `decoy` looks like an authority field, in places where it must stay unchanged.
         let connection = |code: u8, x: u8| {
             let decoy: &[u8] = b"\x41\x01/";
             let flags = FLAG_PADDED | FLAG_PRIORITY;

@@ -1,4 +1,5 @@
-//! Tests of copying and removing local volumes, with a fake API server, fake cgroups and a temporary directory.
+//! Tests of copying and removing local volumes (the PersistentVolumes of Kontiki's built-in provisioner), with a fake API server, fake
+//! cgroups and a temporary directory. The control plane's requests and the kubelet's results are annotations of the Node.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,6 @@
 //! Tests of the pod planner: each builds a pod and its state on the node, and checks the planned commands. No I/O.
+//!
+//! The fixture is built with `with_sandbox(id, attempt, ready)` and `with_container(name, attempt, state, exit_code)`, and plans at second 100.
 
 use serde_json::{Value, json};
 
@@ -454,7 +456,7 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
                 ..
             }]
         ),
-        "a shorter grace period overtakes"
+        "a shorter grace period overrides the running stop"
     );
     case.state.operations.clear();
     case.observed().containers[0].state = ContainerState::Exited;

@@ -38,7 +38,7 @@ impl PodWorkers {
         }
     }
 
-    /// Updates the containers whose cpuset should differ from the entry in `moved`. Returns the cpusets of all containers.
+    /// Updates the containers whose cpuset should differ from the entry in `applied_cpusets`. Returns the cpusets of all containers.
     async fn move_containers(&self, moved: &HashMap<String, String>) -> HashMap<String, String> {
         let mut cpusets = HashMap::new();
         for active in self.active_pods() {

@@ -1,4 +1,7 @@
 //! Tests of the pod workers end to end, with a fake API server and a fake container runtime.
+//!
+//! `put_pod` takes the pod's name, fields of its spec, and fields of its only container `c`. In the fake runtime a container with the command
+//! `exit CODE` exits at once, or fails to start if the code is not a number; other containers run until they are stopped.
 
 use serde_json::{Value, json};
 
@@ -304,7 +307,7 @@ async fn a_rule_restarts_all_containers_and_its_container_backs_off() {
         &source,
     );
     kubelet
-        .wait("p", "began its third round", |s| {
+        .wait("p", "restarted all containers twice", |s| {
             let (init, source) = (&s["initContainerStatuses"], &s["containerStatuses"][0]);
             s["phase"] == "Running"
                 && [&init[0], &init[1]]

@@ -1,4 +1,6 @@
 //! Tests of assigning exclusive CPUs, memory and devices, with a fake sysfs tree, fake device plugins and a temporary checkpoint file.
+//!
+//! An assignment is written as `CPUS/NUMA NODES/DEVICES`, as in `4-5/1/d1`.
 
 use std::fs;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Rejects pods whose security context the node does not allow or cannot enforce, with upstream's reasons.
+//! Rejects pods whose security context the node does not allow or cannot enforce, with upstream's reasons. No I/O.
 
 use crate::config::Config;
 use crate::machine_info::MachineInfo;

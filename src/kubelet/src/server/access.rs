@@ -170,7 +170,7 @@ impl AccessControl {
     }
 }
 
-/// The verb that the method stands for.
+/// The authorization verb of an HTTP method.
 fn verb(method: &Method) -> &'static str {
     match *method {
         Method::GET | Method::HEAD => "get",

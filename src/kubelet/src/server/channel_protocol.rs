@@ -1,7 +1,7 @@
 //! The channel protocols of exec, attach and port-forward over WebSocket: each message begins with the number of its channel.
 //!
 //! v5 can close single channels. From v4 on the result is a `Status`, before that it is text. Behaviour follows the packages
-//! `remotecommand` and `wsstream` of Kubernetes.
+//! `remotecommand` and `wsstream` of Kubernetes. No I/O.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

@@ -277,7 +277,7 @@ mod tests {
         assert_eq!(id(true, Some(&crashed)), Some("b"));
         assert!(
             select(&found[1..], true, None, "c").is_none(),
-            "of another pod"
+            "the second newest container belongs to another pod"
         );
     }
 

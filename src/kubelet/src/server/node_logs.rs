@@ -1,4 +1,5 @@
 //! `/logs/`: serves the files below `/var/log`, and with `?query=SERVICE` the log of a service, as in upstream's node log query.
+//! A query runs `journalctl`.
 //!
 //! Pods can mount parts of this directory and create symlinks in it, so links that lead out of it must not be followed.
 

@@ -1,4 +1,5 @@
 //! Adds the parts of `/stats/summary` that do not come from the runtime's statistics: swap, networks, processes and disk usage.
+//! Reads the pods' log and volume directories.
 
 use std::path::Path;
 

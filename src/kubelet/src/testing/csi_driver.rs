@@ -123,7 +123,7 @@ impl FakeDriver {
         self.state.lock().violations.clone()
     }
 
-    /// Records a call, and has its effect unless a fault prevents that.
+    /// Records a call, and runs `effect` unless a fault prevents that.
     async fn call(
         &self,
         name: &'static str,

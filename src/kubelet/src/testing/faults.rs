@@ -62,7 +62,7 @@ impl SeededFaults {
         self.random.lock().random_bool(rate)
     }
 
-    /// Whether a call is still to have its effect.
+    /// Whether a delayed call has not yet run.
     pub(crate) fn has_delayed_calls(&self) -> bool {
         self.late_calls.load(Ordering::SeqCst) > 0
     }

@@ -2,6 +2,8 @@
 //!
 //! Set-up only creates the directory. The image is pulled and mounted when a container that uses it is started, so that a failure appears
 //! in that container's status, like a failure of its own image.
+//!
+//! The files come from a view: a read-only snapshot of the image in containerd, which keeps the image's layers on the disk.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -80,7 +82,7 @@ impl ImagePlugin {
     }
 
     /// Removes the views whose volumes no longer exist. A call that has timed out, or whose kubelet was killed, can create its view after
-    /// the tear-down of the volume. That view would keep the image's layers on the disk for good.
+    /// the tear-down of the volume. That view would keep the image's layers on the disk forever.
     pub(super) async fn remove_orphaned_views(&self) -> Result<(), VolumeError> {
         for (key, dir) in self.runtime.image_views().await? {
             let _mounting = self.mounting.lock().await;

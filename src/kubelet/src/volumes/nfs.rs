@@ -81,7 +81,7 @@ impl NfsPlugin {
         let options = with_read_only(source, options);
         let (flags, mut nfs_options) = BindOptions::parse(&options);
         let mut each_option = options.iter().flat_map(|o| o.split(','));
-        // A read-only file system stays read-only in every bind mount of the container runtime.
+        // `ro` is also set on the file system itself, which then stays read-only in every bind mount of the container runtime.
         nfs_options.extend(each_option.rfind(|o| matches!(*o, "ro" | "rw")));
         let plan = MountPlan::new(&nfs_options)?;
         let (server, export) = (source.server.clone(), export(source));

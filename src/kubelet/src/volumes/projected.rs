@@ -90,7 +90,7 @@ impl From<&ProjectedSource> for ProjectedVolume {
 pub struct ProjectedPlugin {
     mounts: Arc<dyn Mounts>,
     tokens: Arc<TokenCache>,
-    /// Held by the thread that writes a volume, which goes on when its caller is cancelled. The keys are `POD_UID/VOLUME`.
+    /// Held by the thread that writes a volume, which keeps running when its caller is cancelled. The keys are `POD_UID/VOLUME`.
     writes: PathLocks,
 }
 

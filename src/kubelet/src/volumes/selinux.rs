@@ -1,5 +1,5 @@
 //! Decides which mounts the runtime gives the container's SELinux label, as upstream's volume plugins do with their attributes `Managed` and
-//! `SELinuxRelabel`.
+//! `SELinuxRelabel`. The only I/O is the check whether the file system of a CSI volume supports labels.
 
 use std::collections::HashMap;
 use std::path::Path;

@@ -21,7 +21,7 @@ use crate::blocking;
 
 /// How often the usage is measured (upstream's `volumeStatsAggPeriod`).
 const INTERVAL: Duration = Duration::from_secs(60);
-/// The longest wait for the usage of one directory. The measurement goes on with the other volumes then.
+/// The longest wait for the usage of one directory. After it, the measurement continues with the other volumes.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The labels of the metrics.
@@ -49,7 +49,7 @@ pub struct UsedClaims {
     claims: Mutex<BTreeMap<(String, String), UsedClaim>>,
     /// The last measurement, and when it ended.
     measured: Mutex<(BTreeMap<ClaimLabels, VolumeUsage>, Timestamp)>,
-    /// The paths that a thread still reads. A file system on the network can block it for good.
+    /// The paths that a thread still reads. A file system on the network can block it forever.
     reading: Arc<Mutex<HashSet<PathBuf>>>,
 }
 

@@ -14,7 +14,7 @@ fn record_of(dir: &Path) -> PathBuf {
     records.join(dir.file_name().unwrap_or_default())
 }
 
-/// Records a directory that exists. A failure is only logged, because a full disk must not keep a pod from its data.
+/// Records a directory that exists. A failure is only logged, because a full disk must not prevent a pod from mounting the volume.
 pub(crate) fn write(dir: &Path) {
     let record = record_of(dir);
     if record.exists() {

@@ -31,7 +31,7 @@ fn pod_range(family: IpFamily, node: u8) -> ipnet::IpNet {
     text.parse().expect("valid")
 }
 
-/// Runs the agents with each configuration in turn. After the last, creates pods and checks that they reach each other and the nodes.
+/// Runs the pod network of both nodes with each configuration in turn. After the last, creates pods and checks that they reach each other and the nodes.
 pub(crate) fn check(configurations: &[(&str, NetworkMode)]) {
     let (dir, api) = (
         tempfile::tempdir().expect("a directory"),

@@ -47,7 +47,7 @@ struct TestCluster {
     _dir: tempfile::TempDir,
 }
 
-/// Addresses and ranges of the nodes; the first two are neighbours.
+/// Addresses and ranges of the nodes; the first two are on the same link.
 const NODES: [([u8; 4], &str); 3] = [
     ([192, 0, 2, 1], "10.244.1.0/24"),
     ([192, 0, 2, 2], "10.244.2.0/24"),

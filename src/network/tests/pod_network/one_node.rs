@@ -126,7 +126,7 @@ async fn invalid_configurations_are_refused_without_changes() {
     let refused = async |config: &NetworkConfig| -> NetworkError {
         let (api, tasks) = (FakeApi::default(), Tasks::default());
         let started = PodNetwork::start(config.clone(), &api.api(), &host, &tasks).await;
-        started.expect_err("it does not fit")
+        started.expect_err("the configuration does not fit the machine")
     };
     let no_plugins = NetworkConfig {
         cni_bin_dir: dir.path().into(),

@@ -250,7 +250,10 @@ impl Drop for Enforcement {
         self.admissions = None;
         let ended = self.thread.take().map(JoinHandle::join);
         if !std::thread::panicking() {
-            assert!(matches!(ended, Some(Ok(()))), "it ends well");
+            assert!(
+                matches!(ended, Some(Ok(()))),
+                "the enforcement thread ends without a panic"
+            );
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Tests which connections NetworkPolicies allow, with real packets in network namespaces.
+//! Tests which connections NetworkPolicies allow, with real packets in network namespaces. The node has the pods `a`, `b` and `c` at
+//! 10.244.0.5 to 10.244.0.7, each with its name as the label `app`, and an external host at 192.0.2.2.
 
 use std::net::UdpSocket;
 
@@ -144,7 +145,7 @@ fn a_new_policy_cuts_connections() {
     let mut old = connect(&test_node.pods[0], "10.244.0.7:80").expect("it connects");
     assert!(answers(&mut old));
     test_node.policy("c", "c", &json!({}));
-    eventually("the connection is cut", || !answers(&mut old));
+    eventually("the connection is blocked", || !answers(&mut old));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The gRPC client of the machine API, with which administrators manage a machine that runs the node image.
+//! The gRPC client of the machine API, with which administrators manage a machine that runs the node image (Kontiki's bootable OS).
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -66,7 +66,10 @@ async fn only_administrators_have_access() {
     assert!(status.memory_bytes > status.memory_available_bytes);
     assert_eq!(admin.config().await.expect("answered"), "role: worker");
     assert_eq!(
-        admin.apply_config("x".into(), true).await.expect("taken"),
+        admin
+            .apply_config("x".into(), true)
+            .await
+            .expect("accepted"),
         "x true"
     );
     let refused = admin
@@ -78,12 +81,15 @@ async fn only_administrators_have_access() {
         worker_token: Some("x".into()),
         ..InitConfig::default()
     };
-    let refused = admin.bootstrap(&init).await.expect_err("it is none");
+    let refused = admin
+        .bootstrap(&init)
+        .await
+        .expect_err("the token is invalid");
     assert_eq!(refused.to_string(), "Some(\"x\") is no token");
     admin
         .start_action(MachineAction::Reboot)
         .await
-        .expect("taken");
+        .expect("accepted");
     assert_eq!(*machine.0.lock(), [MachineAction::Reboot]);
     // The test machine does not run the node image and has no such log.
     assert!(admin.logs(LogSource::Containerd, 1, false).await.is_err());

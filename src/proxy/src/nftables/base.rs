@@ -63,7 +63,7 @@ pub(super) const IPVS_CHAIN: &str = "by-ipvs";
 pub(super) const HAIRPIN: &str = "hairpin";
 /// Service addresses and ports that the node itself listens on.
 const LOCAL_VIPS: &str = "local-vips";
-/// TCP ports of the node's components, which Services cannot use.
+/// TCP ports of the node's components (not `hostPort`s of pods), which Services cannot use.
 const HOST_PORTS: &str = "host-ports";
 
 const BY_PORT: &str = "meta l4proto . th dport";

@@ -45,7 +45,7 @@ impl ClientScope {
     }
 }
 
-/// A chain that chooses one of `count` endpoints.
+/// A chain that chooses one of `endpoint_count` endpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct EndpointChain {
     pub(super) clients: ClientScope,

@@ -1,4 +1,5 @@
-//! Unit and property tests of the service proxy's nftables backend, against an in-memory nftables.
+//! Unit and property tests of the service proxy's nftables backend, against an in-memory nftables. A frontend is an address and port
+//! of a Service, a route is its forwarding rule, and a plan is the set of all routes.
 
 use kontiki_host::FakeNft;
 use kontiki_host::nft::FakeTable;
@@ -108,7 +109,7 @@ fn plan_of(routes: &Routes) -> ProxyPlan {
 }
 
 fn table(nft: &FakeNft) -> FakeTable {
-    nft.table("ip", NAME).expect("it was made")
+    nft.table("ip", NAME).expect("the table exists")
 }
 
 /// The table after a plan was programmed without an existing table.
@@ -221,7 +222,7 @@ async fn a_change_of_endpoints_changes_elements_only() {
 #[test]
 fn schedulers_that_count_connections_are_not_supported() {
     for (name, supported) in [("sh", true), ("mh", true), ("wlc", false), ("rr", false)] {
-        let scheduler = Scheduler::parse(name).expect("there is one");
+        let scheduler = Scheduler::parse(name).expect("a known scheduler");
         assert_eq!(endpoint_chain::supports(scheduler), supported, "{name}");
     }
 }

@@ -1,4 +1,4 @@
-//! Selects the endpoints of a Service port by readiness, traffic policy and topology hints.
+//! Selects the endpoints of a Service port by readiness, traffic policy and topology hints. No I/O.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -102,12 +102,13 @@ pub fn service(
             .iter()
             .copied()
             .partition(|ip| node.service_cidr.contains(ip));
-        // The flag says whether the addresses are in the range.
+        // The second argument is `is_in_range`.
         routes.internal(&in_range, true, &mut out.routes);
         routes.internal(&others, false, &mut out.routes);
         routes.external(&in_range, &mut out.routes);
     }
-    // The controller sets the annotation for addresses of the pool. Users can set it too, on Services of other load balancers.
+    // The built-in load balancer controller sets `ANNOUNCED_BY` to the node that announces an address of its pool. Users can set the
+    // annotation too, on Services of other load balancers.
     let class = spec.load_balancer_class.as_deref();
     let is_built_in = class.is_none_or(|class| class == LOAD_BALANCER_CLASS);
     let is_announced = match service.metadata.annotations.get(ANNOUNCED_BY) {

@@ -1,4 +1,5 @@
-//! Unit tests of the service proxy's plan: endpoint selection, the routes of a Service, and conflicts between Services.
+//! Unit tests of the service proxy's plan: endpoint selection, the routes of a Service, and conflicts between Services. A route is the
+//! forwarding rule for a frontend, which is an address and port of a Service.
 #![allow(
     clippy::needless_pass_by_value,
     reason = "literals are passed by value"
@@ -137,7 +138,11 @@ fn local_traffic_policies_use_endpoints_of_the_node_or_drop() {
     let there = json!({"addresses": ["10.0.0.2"], "nodeName": "n2"});
     let spec = json!({"type": "NodePort", "externalTrafficPolicy": "Local",
         "ports": [{"name": "web", "port": 80, "nodePort": 30080}]});
-    let external_target = |r: &ServiceRoute| r.external_target.clone().expect("it differs");
+    let external_target = |r: &ServiceRoute| {
+        r.external_target
+            .clone()
+            .expect("a separate target for external clients")
+    };
     let all = planned(spec.clone(), json!([on_node, there]));
     let (inner, outer) = (&all["10.96.0.20/tcp/80"], &all["node/tcp/30080"]);
     assert_eq!(
@@ -170,7 +175,11 @@ fn topology_hints_are_used_if_all_endpoints_have_them() {
     let target = |endpoints| ips(&cluster(json!({}), endpoints).target);
     let (local, other) = (hinted("10.0.0.1", "z1", ""), hinted("10.0.0.2", "z2", ""));
     assert_eq!(target(json!([local, other])), ["10.0.0.1:8080"]);
-    assert_eq!(target(json!([other])).len(), 1, "none is for this zone");
+    assert_eq!(
+        target(json!([other])).len(),
+        1,
+        "no hint names this zone, so hints are ignored"
+    );
     let plain = json!({"addresses": ["10.0.0.3"]});
     assert_eq!(target(json!([local, other, plain])).len(), 3);
     let (a, b) = (
@@ -191,7 +200,7 @@ fn headless_external_and_foreign_services_have_no_routes() {
     assert!(routes(&labelled, &[]).is_empty());
     assert!(
         planned(json!({"clusterIP": "fd00::1"}), json!([])).is_empty(),
-        "it is of the other family"
+        "the cluster IP is of the other IP family"
     );
 }
 
@@ -278,7 +287,7 @@ fn health_checks_count_ready_local_endpoints() {
         let plan = service(&svc(spec.clone()), &slice(endpoints), &node());
         plan.health_check
             .map(|h| (h.port, h.endpoints))
-            .expect("it has one")
+            .expect("a health check")
     };
     assert_eq!(health_check(json!([ready, terminating])), (31000, 1));
     assert_eq!(health_check(json!([terminating])), (31000, 0));
@@ -328,7 +337,7 @@ fn the_oldest_service_gets_a_frontend_unless_it_is_a_cluster_ip() {
     plan.set(&inner, 30, one(&inner, true), &mut changes);
     assert!(
         changes.is_empty(),
-        "it is as it was before the changes: {changes:?}"
+        "the changes cancel each other out: {changes:?}"
     );
 }
 

@@ -23,11 +23,11 @@ fn session_affinity_keeps_a_client_on_its_endpoint() {
     let other: usize = if first.contains("a") { 1 } else { 0 };
     // The endpoint is removed and added again: the client stays on the endpoint that it moved to.
     slice(&api, "s", &[other]);
-    eventually("the other answers", || {
+    eventually("the other pod responds", || {
         request().is_ok_and(|l| !first.contains(&l[..1]))
     });
     slice(&api, "s", &[0, 1]);
-    eventually("both are there again", || {
+    eventually("both endpoints are programmed again", || {
         test_node.mentions("10.244.0.5") && test_node.mentions("10.244.0.6")
     });
     let (second, _) = answers(request);

@@ -34,12 +34,12 @@ fn the_announcing_node_has_the_address_and_updates_neighbours() {
     let to = |port: u16| format!("{IP}:{port}");
     assert!(tcp(&test_node.external, &to(80), SHORT_TIMEOUT).is_err());
     announced(&api, "n1");
-    eventually("packets come to this node", || {
+    eventually("packets reach this node", || {
         tcp(&test_node.external, &to(80), SHORT_TIMEOUT).is_ok_and(|l| l.starts_with('a'))
     });
     assert!(
         refused(tcp(&test_node.external, &to(22), TIMEOUT)),
-        "it is not the host"
+        "ports of the node are not reachable on the load balancer address"
     );
     assert!(refused(tcp(&test_node.external, &to(30080), TIMEOUT)));
     // The address stays without a proxy, and after a restart.
@@ -48,7 +48,7 @@ fn the_announcing_node_has_the_address_and_updates_neighbours() {
     let _proxy = TestProxy::start(&test_node, &api);
     assert!(tcp(&test_node.external, &to(80), TIMEOUT).is_ok());
     announced(&api, "n2");
-    eventually("the address is let go", || {
+    eventually("the address is removed from the node", || {
         !test_node.node.ip("-br addr").contains(IP)
     });
 }

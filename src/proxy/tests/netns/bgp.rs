@@ -51,7 +51,7 @@ impl Drop for Router {
     }
 }
 
-/// Writes a Service with an address of the pool in each family. Layer 2 mode would use another node.
+/// Writes a Service with a load balancer address in each IP family. Its annotation names another node, which BGP mode ignores.
 fn put_service(api: &FakeApi) {
     let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": node_port(30080), "clusterIPs": ["10.96.0.20", "fd00:10:96::20"]});
     let mut object = service_object("s", "10.96.0.20", &spec);

@@ -92,7 +92,10 @@ impl Drop for TestProxy {
         let _ = self.stop.send(());
         let ended = self.thread.take().map(JoinHandle::join);
         if !std::thread::panicking() {
-            assert!(matches!(ended, Some(Ok(()))), "the proxy ends well");
+            assert!(
+                matches!(ended, Some(Ok(()))),
+                "the proxy's thread exits without a panic"
+            );
         }
     }
 }
@@ -133,7 +136,7 @@ pub(crate) fn slice(api: &FakeApi, service: &str, pods: &[usize]) {
     slice_of(api, service, &here);
 }
 
-/// A ready endpoint on this node.
+/// A ready endpoint on the node with the given name. The proxy runs on `n1`.
 pub(crate) fn endpoint(ip: impl std::fmt::Display, node: &str) -> Value {
     json!({"addresses": [ip.to_string()], "nodeName": node, "conditions": {"ready": true}})
 }

@@ -1,4 +1,6 @@
 //! Tests access to Services from outside the cluster, in network namespaces: node ports, external IPs and load balancers.
+//!
+//! The node `n1` (192.0.2.1) has the pods `a` and `b`, with the indexes 0 and 1. Servers respond with their name and the client's address.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -66,7 +68,7 @@ fn node_ports_masquerade_unless_the_external_traffic_policy_is_local() {
         tcp(&test_node.external, "192.0.2.1:30080", SHORT_TIMEOUT).is_err()
     });
     let e = tcp(&test_node.external, "192.0.2.1:30080", SHORT_TIMEOUT)
-        .expect_err("this node is the wrong one");
+        .expect_err("this node has no local endpoint");
     assert_eq!(
         e.kind(),
         ErrorKind::TimedOut,
@@ -108,8 +110,8 @@ fn external_addresses_are_forwarded_and_source_ranges_are_enforced() {
             want
         );
     }
-    let e =
-        tcp(&test_node.pods[0], "198.51.100.2:80", SHORT_TIMEOUT).expect_err("it is not for pods");
+    let e = tcp(&test_node.pods[0], "198.51.100.2:80", SHORT_TIMEOUT)
+        .expect_err("pods are outside the source ranges");
     assert_eq!(e.kind(), ErrorKind::TimedOut);
     limited(json!(["203.0.113.0/24"]));
     eventually("external clients are rejected", || {
@@ -173,7 +175,7 @@ fn health_checks_report_local_endpoints() {
     let want = json!({"service": {"namespace": "default", "name": "lb"}, "localEndpoints": 1, "serviceProxyHealthy": true});
     assert_eq!((status.as_str(), body), ("200", want));
     slice_of(&api, "lb", &[terminating(pod_ip(0), "n1")]);
-    eventually("balancers are sent away", || {
+    eventually("the health check fails", || {
         check_health(&test_node, 31000).is_some_and(|(status, _)| status == "503")
     });
     balanced(&api, "lb", "10.96.0.21", "198.51.100.2", &json!({}));

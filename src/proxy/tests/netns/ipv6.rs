@@ -1,4 +1,6 @@
 //! Tests the service proxy on a dual-stack node, in network namespaces.
+//!
+//! The node `n1` has the pods `a` and `b`, with the indexes 0 and 1. Servers respond with their name and the client's address.
 
 use std::io::ErrorKind;
 use std::net::Ipv6Addr;
@@ -132,17 +134,17 @@ fn external_clients_reach_node_ports_and_announced_addresses() {
     );
     assert!(
         refused(tcp(&test_node.external, "[2001:db8::200]:22", TIMEOUT)),
-        "it is not the host"
+        "ports of the node are not reachable on the load balancer address"
     );
 
     balanced("n1", &["192.0.2.0/24", "2001:db8::/64"]);
-    eventually("pods are not let in", || {
+    eventually("packets from pods are dropped", || {
         tcp(&test_node.pods[0], BALANCER, SHORT_TIMEOUT)
             .is_err_and(|e| e.kind() == ErrorKind::TimedOut)
     });
     assert!(tcp(&test_node.external, BALANCER, TIMEOUT).is_ok());
     balanced("n2", &[]);
-    eventually("the address is let go", || {
+    eventually("the address is removed from the node", || {
         !test_node.node.ip("-br addr").contains("2001:db8::200")
     });
 }

@@ -22,14 +22,17 @@ fn the_metadata_service_is_blocked_for_pods_by_default() {
     let request = |port: u16| tcp(&m.pods[0], &format!("{METADATA}:{port}"), TIMEOUT);
 
     let proxy = TestProxy::start(&m, &api);
-    let refused = request(80).expect_err("the machine's secrets are there");
+    let refused = request(80).expect_err("pods are blocked from the metadata service");
     assert_eq!(refused.kind(), ErrorKind::HostUnreachable);
     assert!(tcp(&m.node, "169.254.169.254:80", TIMEOUT).is_ok());
     // On some clouds the DNS server has the same address.
     assert!(request(53).is_ok());
     assert!(udp(&m.pods[0], "169.254.169.254:53", TIMEOUT).is_ok());
     proxy.stop();
-    assert!(request(80).is_err(), "it outlives the proxy");
+    assert!(
+        request(80).is_err(),
+        "the rule stays after the proxy has stopped"
+    );
 
     let open = ProxyConfig {
         metadata_access: true,

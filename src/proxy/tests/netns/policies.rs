@@ -1,4 +1,6 @@
 //! Tests how the service proxy selects endpoints, in network namespaces: traffic policies, terminating pods and topology hints.
+//!
+//! The node `n1` has the pods `a` and `b`, with the indexes 0 and 1. Servers respond with their name and the client's address.
 
 use std::io::ErrorKind;
 use std::net::TcpStream;
@@ -25,7 +27,7 @@ fn the_internal_traffic_policy_local_uses_only_local_endpoints() {
         assert_eq!(servers, names(&["a"]));
     }
     slice_of(&api, "s", &[there]);
-    eventually("there is none here", || {
+    eventually("packets are dropped without a local endpoint", || {
         tcp(&test_node.pods[0], "10.96.0.20:80", SHORT_TIMEOUT)
             .is_err_and(|e| e.kind() == ErrorKind::TimedOut)
     });
@@ -49,9 +51,10 @@ fn a_terminating_endpoint_gets_new_connections_only_if_it_is_the_last() {
     assert_eq!(servers, names(&["b"]));
     assert!(exchange_old(&mut old).starts_with('a'));
     slice_of(&api, "s", &[terminating(pod_ip(0), "n1")]);
-    eventually("the last one serves", || {
-        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('a'))
-    });
+    eventually(
+        "the terminating endpoint serves, as it is the only one",
+        || tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('a')),
+    );
     assert!(exchange_old(&mut old).starts_with('a'));
 }
 
@@ -72,9 +75,15 @@ fn zone_hints_select_the_endpoints() {
     slice_of(&api, "s", &endpoints);
     let _proxy = TestProxy::start(&test_node, &api);
     let servers = || answers(|| tcp(&test_node.node, "10.96.0.20:80", TIMEOUT)).0;
-    eventually("the zone's own", || servers() == names(&["a"]));
+    eventually("only the endpoint for zone z1 responds", || {
+        servers() == names(&["a"])
+    });
     node("z2");
-    eventually("that of the other zone", || servers() == names(&["b"]));
+    eventually("only the endpoint for zone z2 responds", || {
+        servers() == names(&["b"])
+    });
     node("z3");
-    eventually("all, as there is none", || servers() == names(&["a", "b"]));
+    eventually("all endpoints respond, as no hint names zone z3", || {
+        servers() == names(&["a", "b"])
+    });
 }

@@ -1,4 +1,6 @@
 //! Tests that connections survive a restart of the service proxy, and that cleanup removes only its own state. Runs in network namespaces.
+//!
+//! The node has the pods `a` and `b`, with the indexes 0 and 1. Servers respond with their name and the client's address.
 
 use kontiki_base::Tasks;
 use kontiki_host::HostNetwork;
@@ -22,7 +24,10 @@ fn connections_survive_a_restart_and_changes_of_endpoints() {
         "a 10.244.0.6"
     );
     proxy.stop();
-    assert!(exchange(&mut stream, TIMEOUT).is_ok(), "the proxy is dead");
+    assert!(
+        exchange(&mut stream, TIMEOUT).is_ok(),
+        "the connection works while no proxy runs"
+    );
     assert!(
         tcp(&test_node.node, SERVICE, TIMEOUT).is_ok(),
         "new connections work as well"
@@ -60,7 +65,7 @@ fn udp_flows_to_endpoints_removed_during_a_restart_are_deleted() {
     slice(&api, "s", &[1]);
     assert!(
         request(TIMEOUT).expect("an answer").starts_with('a'),
-        "what is programmed stays"
+        "the rules stay while no proxy runs"
     );
     let _proxy = TestProxy::start(&test_node, &api);
     eventually("the same socket reaches the new endpoint", || {

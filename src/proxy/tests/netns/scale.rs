@@ -1,4 +1,6 @@
 //! Regression tests for upstream's problems with many Services and endpoints. `make bench` measures the time.
+//!
+//! They run in network namespaces. The node has the pods `a` and `b`, with the indexes 0 and 1, which respond with their name.
 
 use serde_json::json;
 
@@ -76,7 +78,7 @@ fn a_service_with_many_endpoints_does_not_disturb_others() {
     };
     while_running(change, request);
     slice_of(&api, "big", &[endpoint(pod_ip(1), "n1")]);
-    eventually("the one that is left answers", || {
+    eventually("the remaining endpoint responds", || {
         tcp(&test_node.node, "10.96.0.20:80", TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
 }

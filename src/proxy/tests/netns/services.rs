@@ -1,4 +1,6 @@
 //! Tests the cluster IPs of Services in network namespaces: forwarding, rejection, and changes of endpoints.
+//!
+//! The node `n1` has the pods `a` and `b`, with the indexes 0 and 1. Servers respond with their name and the client's address.
 
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
@@ -59,7 +61,7 @@ fn changes_are_programmed_and_removed_services_are_rejected() {
     eventually("the service is gone", || {
         refused(tcp(&test_node.node, "10.96.0.20:80", TIMEOUT))
     });
-    eventually("nothing is left of it", || {
+    eventually("no rule has the Service's address", || {
         !test_node.mentions("10.96.0.20")
     });
 }
@@ -71,9 +73,13 @@ fn no_connection_fails_while_endpoints_change() {
         for (stays, leaves) in [(0, 1), (1, 0)] {
             slice(&api, "s", &[stays]);
             let removed_ip = pod_ip(leaves).to_string();
-            eventually("one has left", || !test_node.mentions(&removed_ip));
+            eventually("the endpoint is removed", || {
+                !test_node.mentions(&removed_ip)
+            });
             slice(&api, "s", &[0, 1]);
-            eventually("it is back", || test_node.mentions(&removed_ip));
+            eventually("the endpoint is programmed again", || {
+                test_node.mentions(&removed_ip)
+            });
         }
     };
     assert_no_connection_fails(&test_node.pods[0], SERVICE, change);
@@ -179,7 +185,7 @@ fn only_the_configured_ports_of_local_service_addresses_are_reachable() {
     );
     assert!(
         tcp(&test_node.pods[0], "10.244.0.1:22", TIMEOUT).is_ok(),
-        "the host's port is there on the host's address"
+        "the node's port is reachable on the node's own address"
     );
 }
 

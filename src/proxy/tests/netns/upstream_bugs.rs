@@ -1,5 +1,7 @@
 //! Regression tests for bugs of kube-proxy, mainly in IPVS mode. Each test names its issue in kubernetes/kubernetes. The test for #66062
 //! (policy Local and remote endpoints) is in `external`, for #89358 in `affinity`, and the tests for scalability bugs are in `scale`.
+//!
+//! They run in network namespaces. The node `n1` has the pods `a` and `b`, with the indexes 0 and 1, which respond with their name.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -149,7 +151,7 @@ fn reused_client_ports_connect_at_once() {
     let [came, went] =
         ["came", "went"].map(|chain| test_node.node.packet_count(&format!("ip t {chain}")));
     assert!(came >= 6, "{came}");
-    assert_eq!(went, came, "no first packet was swallowed");
+    assert_eq!(went, came, "no SYN packet was dropped");
 }
 
 /// #57841, #99162, #71894: removing an endpoint or Service broke existing connections, or later ones timed out.
@@ -198,7 +200,9 @@ fn removed_udp_endpoints_are_deleted_from_the_kernel() {
     assert!(udp(&test_node.pods[1], SERVICE, TIMEOUT).is_ok());
     assert!(test_node.mentions("10.244.0.5"));
     slice(&api, "s", &[1]);
-    eventually("it is forgotten", || !test_node.mentions("10.244.0.5"));
+    eventually("the endpoint is removed from the kernel", || {
+        !test_node.mentions("10.244.0.5")
+    });
 }
 
 /// #120076: the timeout for UDP flows was ignored.
@@ -231,5 +235,7 @@ fn a_restarted_pod_with_another_address_is_used() {
         eventually("the new address is programmed", || test_node.mentions(ip));
         assert!(tcp(&test_node.node, SERVICE, TIMEOUT).is_ok());
     }
-    eventually("the old one is gone", || !test_node.mentions("10.244.0.5"));
+    eventually("the old address is removed", || {
+        !test_node.mentions("10.244.0.5")
+    });
 }

@@ -12,7 +12,7 @@ fn pod(name: &str, node: &str) -> Value {
 }
 
 async fn next(stream: &mut WatchStream) -> (&'static str, Value) {
-    let (kind, bytes) = match stream.next().await.expect("the watch goes on") {
+    let (kind, bytes) = match stream.next().await.expect("the watch is open") {
         WatchEvent::Added(b) => ("added", b),
         WatchEvent::Modified(b) => ("modified", b),
         WatchEvent::Deleted(b) => ("deleted", b),
@@ -70,7 +70,7 @@ async fn writes_check_preconditions_and_raise_generation_and_revision() {
             .patch(r, ("ns", "d"), "", PatchKind::Json, &ops)
             .await
             .is_err(),
-        "the test fails"
+        "the `test` operation of the JSON patch fails"
     );
 }
 
@@ -108,7 +108,7 @@ async fn watches_report_objects_that_start_or_stop_to_match() {
     assert_eq!(
         next(&mut stream).await.0,
         "modified",
-        "the pod has its grace"
+        "the pod stays during its grace period"
     );
     let now = DeleteOptions {
         grace_period_seconds: Some(0),
@@ -163,7 +163,7 @@ async fn finalizers_delay_the_removal() {
         .expect("deleted");
     let ns = fake
         .object(known::namespaces(), "", "x")
-        .expect("it is held");
+        .expect("the finalizer keeps the namespace");
     assert_eq!(ns["status"]["phase"], "Terminating");
     let body = json!({"spec": {"finalizers": []}});
     client

@@ -82,7 +82,7 @@ impl<V: View> Informer<V> {
                         "list and watch failed; retrying"
                     );
                     let delay = if selection.optional && e.is_not_found() {
-                        // Only a list resets `delivered` when the resource is served again.
+                        // Only a list resets `delivered_revision` when the resource is served again.
                         revision.clear();
                         self.0.synced.send_replace(true);
                         // A resource that is not served has no changes, so waits for any revision return at once.

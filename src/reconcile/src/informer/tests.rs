@@ -91,10 +91,18 @@ fn own_writes_are_visible_at_once_and_not_undone_by_older_events() {
     informer.apply_watched(at(thing("a", "x", "3"), 7));
     informer.apply_watched_deletion(&("a".into(), "x".into()), 8);
     own("3", 7);
-    assert_eq!(app(), None, "the answer came after the watch");
+    assert_eq!(
+        app(),
+        None,
+        "a write response that is older than the watched deletion is ignored"
+    );
     own("9", 9);
     informer.apply_watched_deletion(&("a".into(), "x".into()), 8);
-    assert_eq!(app().as_deref(), Some("9"), "an old deletion is not ours");
+    assert_eq!(
+        app().as_deref(),
+        Some("9"),
+        "a deletion that is older than the write is ignored"
+    );
 }
 
 #[tokio::test]

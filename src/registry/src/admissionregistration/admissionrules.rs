@@ -1,4 +1,5 @@
 //! Defaults and validation of the match criteria (rules, selectors and match conditions) of webhook configurations and admission policies.
+//! Part of the API server; no I/O.
 
 use std::collections::HashSet;
 

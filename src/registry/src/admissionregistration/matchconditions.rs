@@ -1,5 +1,5 @@
 //! Compiles and evaluates match conditions: CEL expressions that decide whether a webhook is called for a request (upstream's
-//! `webhook/matchconditions`).
+//! `webhook/matchconditions`). Part of the API server; no I/O.
 
 use std::sync::LazyLock;
 
@@ -198,7 +198,7 @@ mod tests {
         assert_eq!(
             matches(&[failing, "false"]),
             Ok(false),
-            "whatever the others are"
+            "a false condition decides even if another one fails"
         );
         assert_eq!(
             matches(&[failing]),

@@ -1,4 +1,5 @@
 //! Compiles the CEL expressions of admission policies: for validation when a policy is written, and for evaluation when it is loaded.
+//! Part of the API server; no I/O.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Type-checks the CEL expressions of ValidatingAdmissionPolicies against the kinds that their rules match (upstream's
-//! `validating/typechecking.go`). The results are warnings for the status; they do not affect evaluation.
+//! `validating/typechecking.go`). The results are warnings for the status; they do not affect evaluation. Part of the API server; no I/O.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,5 @@
 //! Declares the CEL variables that the expressions of admission policies can read, and resolves their values for a request.
+//! Part of the API server; no I/O.
 
 use std::sync::LazyLock;
 

@@ -1,4 +1,4 @@
-//! The table columns of `Scale`, the subresource of workloads. `Scale` objects are not stored.
+//! The table columns of `Scale`, the subresource of workloads. `Scale` objects are not stored. Part of the API server; no I/O.
 
 use jiff::Timestamp;
 use kontiki_api::object::int;
@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::printers::{AGE, Column, NAME_DESCRIPTION, integer, row_with_name_and_age, string};
 use crate::strategy::{KindOptions, Strategy};
 
-/// The strategy of `Scale`.
+/// The API server's strategy for `Scale`: only table columns.
 pub struct Scale;
 
 static COLUMNS: [Column; 4] = [

@@ -204,7 +204,11 @@ mod tests {
         assert_eq!(errors, ["status.conditions"]);
         for subresource in ["status", "approval"] {
             let (_, errors) = updated(subresource, &pending, &new);
-            assert_eq!(errors, ["status.conditions"], "it is not taken back");
+            assert_eq!(
+                errors,
+                ["status.conditions"],
+                "an approval cannot be removed"
+            );
         }
         let (_, errors) = updated("approval", &with_conditions(&["Approved", "Denied"]), &new);
         assert_eq!(errors, ["status.conditions[1].type"]);

@@ -81,7 +81,7 @@ impl Strategy for PriorityLevelConfiguration {
         let Some(limited) = object_mut(spec, "limited") else {
             return;
         };
-        // 0 is valid, too: the level then has no seats of its own.
+        // 0 is valid, too: the level then has no seats (concurrent requests) of its own.
         default_value(limited, "nominalConcurrencyShares", SHARES_DEFAULT);
         default_int(limited, "lendablePercent", 0);
         if let Some(queuing) =

@@ -1,4 +1,4 @@
-//! Validation of node affinity, pod affinity and pod anti-affinity.
+//! Validation of node affinity, pod affinity and pod anti-affinity. Part of the API server; no I/O.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;

@@ -1,4 +1,4 @@
-//! Validation of containers, their ports and their mounts.
+//! Validation of containers, their ports and their mounts. Part of the API server; no I/O.
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,4 +1,5 @@
 //! Defaults of pod specs (upstream's `SetDefaults_PodSpec`, `SetDefaults_Container`, `SetDefaults_Volume` and others).
+//! Part of the API server; no I/O.
 
 use kontiki_api::object::{get, is_true, text};
 use serde_json::{Value, json};

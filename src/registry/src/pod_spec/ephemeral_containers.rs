@@ -1,4 +1,4 @@
-//! Validation of ephemeral containers, which are added to running pods for debugging.
+//! Validation of ephemeral containers, which are added to running pods for debugging. Part of the API server; no I/O.
 
 use std::collections::HashSet;
 

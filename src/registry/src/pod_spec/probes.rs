@@ -1,4 +1,4 @@
-//! Validation of probes and lifecycle handlers.
+//! Validation of probes and lifecycle handlers. Part of the API server; no I/O.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{int, list, text};

@@ -1,4 +1,4 @@
-//! Validation of resource requests and limits.
+//! Validation of resource requests and limits. Part of the API server; no I/O.
 
 use std::collections::HashSet;
 

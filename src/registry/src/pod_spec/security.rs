@@ -1,4 +1,4 @@
-//! Validation of the security contexts of pods and containers.
+//! Validation of the security contexts of pods and containers. Part of the API server; no I/O.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! Validation of the volumes in a pod spec.
+//! Validation of the volumes in a pod spec. Part of the API server; no I/O.
 
 pub(crate) mod ephemeral;
 pub(crate) mod projected;

@@ -1,4 +1,4 @@
-//! Warnings for pods and pod templates that are valid but probably contain a mistake.
+//! Warnings for pods and pod templates that are valid but probably contain a mistake. Part of the API server; no I/O.
 
 use std::collections::HashSet;
 

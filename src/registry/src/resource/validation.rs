@@ -1,4 +1,4 @@
-//! Validation that the kinds of `resource.k8s.io` share, with upstream's limits.
+//! Validation that the kinds of `resource.k8s.io` share, with upstream's limits. Part of the API server; no I/O.
 
 use std::collections::HashSet;
 

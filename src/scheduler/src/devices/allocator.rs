@@ -1,7 +1,8 @@
 //! Selects devices of one node for ResourceClaims (upstream's `structured.Allocator`). No I/O.
 //!
 //! The search is depth-first: claims, requests and subrequests in their order, devices in the order of their pools. Its only state is the
-//! list of picked devices, and it has a work budget.
+//! list of picked devices, and it has a work budget. An *alternative* is one way to satisfy a request (its `exactly`, or a subrequest), a
+//! *candidate* is a device that the node can access, and a *pick* assigns a candidate to an alternative.
 
 mod fit;
 mod result;

@@ -10,7 +10,8 @@ use super::pool::PoolId;
 /// The usage of one device. Allocations with admin access do not count.
 #[derive(Debug, Default)]
 pub(super) struct SingleDeviceUsage {
-    /// The number of allocations of the whole device. It is 2 while an assumed allocation and the written allocation overlap.
+    /// The number of allocations of the whole device. It is 2 while the scheduler's assumed (not yet written)
+    /// allocation and the one in the claim's status overlap.
     pub(super) exclusive: usize,
     /// The number of allocations of a share.
     pub(super) shares: usize,

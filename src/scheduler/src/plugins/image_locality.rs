@@ -88,7 +88,11 @@ mod tests {
             let spec = json!({"containers": [{"image": image}]});
             score(&pod("p", &json!({}), &spec), &infos, &c)
         };
-        assert_eq!(scores_for("web"), [23, 0, 0, 0], "no tag is the tag latest");
+        assert_eq!(
+            scores_for("web"),
+            [23, 0, 0, 0],
+            "an image without a tag means `latest`"
+        );
         assert_eq!(scores_for("db:1"), [0, 48, 48, 0]);
         assert_eq!(scores_for("db:2"), [0; 4]);
     }

@@ -353,7 +353,7 @@ mod tests {
         assert_eq!(
             fits(&pod("p", &json!({"app": "web"}), &json!({})), &c),
             [true, false],
-            "it is symmetric"
+            "the anti-affinity of an existing pod also rejects nodes"
         );
     }
 

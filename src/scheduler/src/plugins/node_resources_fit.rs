@@ -160,7 +160,7 @@ mod tests {
         info.add(Arc::new(requesting("3", "6Gi")));
         assert!(
             filter(&requesting("1", "2Gi"), &n, &info).is_ok(),
-            "it fits exactly"
+            "the pod fits exactly"
         );
         let r = filter(&requesting("1001m", "3Gi"), &n, &info).expect_err("too much");
         assert!(
@@ -179,13 +179,13 @@ mod tests {
             &json!({}),
             &json!({"containers": [{"resources": {"requests": {"x.io/gpu": "1"}}}]}),
         );
-        let r = filter(&gpu, &n, &info).expect_err("it has none");
+        let r = filter(&gpu, &n, &info).expect_err("the node has no GPU");
         assert!(r.reasons.iter().eq(["Insufficient x.io/gpu"]));
         let full = SchedulerNode {
             pods_max: 1,
             ..n.clone()
         };
-        let r = filter(&requesting("0", "0"), &full, &info).expect_err("it is full");
+        let r = filter(&requesting("0", "0"), &full, &info).expect_err("the node is full");
         assert!(r.reasons.iter().eq(["Too many pods"]));
     }
 

@@ -500,7 +500,12 @@ mod tests {
         let p = spread(DO_NOT_SCHEDULE, &json!({}));
         assert_eq!(fits(&p, &c), [false, true, false]);
         let state = PreFilterState::new(&p, &c, &Profile::default());
-        assert!(!state.filter(2).expect_err("it has no label").is_resolvable);
+        assert!(
+            !state
+                .filter(2)
+                .expect_err("the node has no zone label")
+                .is_resolvable
+        );
         let few = spread(DO_NOT_SCHEDULE, &json!({"minDomains": 3}));
         assert_eq!(fits(&few, &c), [false, true, false]);
         let all = spread(DO_NOT_SCHEDULE, &json!({"labelSelector": {}}));

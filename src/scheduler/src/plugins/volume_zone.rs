@@ -51,7 +51,7 @@ impl PreFilterState {
             };
             let volume = &claim.spec.volume_name;
             if volume.is_empty() {
-                // The plugin VolumeBinding has made sure that the claim is bound with the pod.
+                // The plugin VolumeBinding has checked that the claim's class is `WaitForFirstConsumer`, so the volume has no zone yet.
                 continue;
             }
             let Some(volume) = storage.volume(volume) else {

@@ -1,5 +1,6 @@
 //! Writes the allocations and reservations of a pod's ResourceClaims before the pod is bound (upstream's `Reserve`, `PreBind` and
-//! `PostFilter` of the plugin `DynamicResources`).
+//! `PostFilter` of the plugin `DynamicResources`). An allocation is *assumed* while it is only in the scheduler's cache; its *writer* is the pod
+//! whose binding will write it to the API.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

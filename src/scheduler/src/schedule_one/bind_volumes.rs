@@ -110,7 +110,7 @@ impl SchedulingLoop {
     }
 
     /// Fails if no volume can be provisioned for a claim on the node. This happens when a change of its reserved volume has cancelled the
-    /// reservation. A selected node would then keep the claim from all existing volumes.
+    /// reservation. The selected-node annotation would then prevent the claim from being bound to any existing volume.
     fn check_provisioning(
         &self,
         claim: &Arc<PersistentVolumeClaim>,

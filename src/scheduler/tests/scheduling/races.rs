@@ -1,4 +1,4 @@
-//! Tests of the scheduler with objects that change while a pod is scheduled or waits.
+//! Tests of the scheduler against the in-memory `FakeApi`, with objects that change while a pod is being scheduled or is pending.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

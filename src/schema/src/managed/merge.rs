@@ -1,5 +1,5 @@
 //! The merge of server-side apply: merges a configuration into the live object, and removes sets of
-//! fields from an object. No I/O.
+//! fields from an object. A *step* is the `fieldsV1` path element of a list item, such as `k:{"name":"c"}`. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Tests of `managedFields` and server-side apply on built-in kinds: ownership, conflicts and
-//! pruning.
+//! Tests of `managedFields` and server-side apply: ownership, conflicts and pruning. Most use a hand-written schema that resembles a
+//! Deployment. No I/O.
 
 use serde_json::json;
 
@@ -95,7 +95,11 @@ fn an_update_owns_the_fields_that_it_changes() {
         owner("one", T1, json!({"f:data": {}})),
         owner("two", T2, json!({"f:data": {"f:a": {}}})),
     ];
-    assert_eq!(owners(&removed), expected, "who only removes owns nothing");
+    assert_eq!(
+        owners(&removed),
+        expected,
+        "a manager that only removes fields owns nothing"
+    );
     let same = written(Some(&two), &two, &ctx("three", T2));
     assert_eq!(same, two);
 }
@@ -121,7 +125,7 @@ fn managed_fields_can_be_reset_and_are_then_not_kept() {
     assert_eq!(
         written(Some(&live), &reset, &ctx("two", T2)),
         live,
-        "what is not understood does no harm"
+        "malformed managedFields are ignored"
     );
 }
 
@@ -343,7 +347,7 @@ fn conflicts_with_updates_name_the_version() {
     assert_eq!(
         owners(&got)[1],
         before,
-        "what a write to here leaves alone is not given an owner"
+        "ignored fields do not get an owner"
     );
 }
 

@@ -40,7 +40,7 @@ fn every_name_has_a_document_with_valid_references() {
             let at = r.strip_prefix("#/components/schemas/").unwrap();
             assert!(
                 v["components"]["schemas"].get(at).is_some(),
-                "{name}: {r} leads nowhere"
+                "{name}: dangling reference {r}"
             );
         }
     }
@@ -76,7 +76,7 @@ fn references_of_version_2_are_valid() {
     collect(&v, &mut references);
     for r in references {
         let at = r.strip_prefix('#').unwrap();
-        assert!(v.pointer(at).is_some(), "{r} leads nowhere");
+        assert!(v.pointer(at).is_some(), "dangling reference {r}");
     }
     let ports = &v["definitions"]["io.k8s.api.core.v1.Container"]["properties"]["ports"];
     assert_eq!(ports["x-kubernetes-patch-merge-key"], "containerPort");

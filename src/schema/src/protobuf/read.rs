@@ -88,7 +88,7 @@ fn list_at<'a>(fields: &'a mut Map<String, Value>, name: &str) -> &'a mut Vec<Va
     }
     match list {
         Value::Array(items) => items,
-        _ => unreachable!("it has just been made a list"),
+        _ => unreachable!("the value was just set to a list"),
     }
 }
 

@@ -134,7 +134,7 @@ fn kinds_without_a_definition_round_trip() {
     let body = encode("meta.k8s.io/v1", "PartialObjectMetadataList", &object).unwrap();
     assert!(
         body.windows(META.len()).any(|w| w == META),
-        "metadata is written as Go does in it, too"
+        "the metadata of items is encoded as by Go"
     );
     assert_eq!(
         decode(&body).unwrap().object["items"][0]["metadata"]["name"],

@@ -200,7 +200,9 @@ mod tests {
                 key: KEY,
                 value: Some(Bytes::from_static(value.as_bytes())),
             };
-            states.check("m", &changed).expect("it is in order");
+            states
+                .check("m", &changed)
+                .expect("the revisions are consecutive");
         }
         let done = AppliedPosition {
             index: 1,

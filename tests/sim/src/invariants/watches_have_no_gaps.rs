@@ -92,7 +92,9 @@ mod tests {
             digest: 0,
         });
         for event in [changed(1, "a"), changed(1, "b"), changed(2, "c"), done] {
-            applied.check("m", &event).expect("it is in order");
+            applied
+                .check("m", &event)
+                .expect("the revisions are consecutive");
         }
         applied
     }

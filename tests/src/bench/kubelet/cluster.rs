@@ -107,7 +107,10 @@ impl BenchCluster {
             .pods
             .exec(pod, [program], &AttachParams::default())
             .await?;
-        let status = process.take_status().context("it has a status")?.await;
+        let status = process
+            .take_status()
+            .context("the exec has no status channel")?
+            .await;
         ensure!(
             status
                 .as_ref()

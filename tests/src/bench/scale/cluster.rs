@@ -82,7 +82,8 @@ impl FakeNodeCluster {
             lab.lab().host_pid("master-1")?,
             lab.path().display().to_string(),
         );
-        let master_pid = process::find(|parent, _| parent == init).context("the master runs")?;
+        let master_pid =
+            process::find(|parent, _| parent == init).context("the master is not running")?;
         let node_pids = process::find_all(|_, command| {
             command.contains(" lab fake-nodes ") && command.contains(&dir)
         });

@@ -142,7 +142,7 @@ impl<'a> Load<'a> {
         Ok([("create", create), ("update", update), ("delete", delete)])
     }
 
-    /// Sends requests numbered from 0, and passes their responses to `answered`.
+    /// Sends requests numbered from 0, and passes their responses to `on_response`.
     async fn run(
         &mut self,
         clients: usize,

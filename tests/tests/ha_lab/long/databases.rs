@@ -61,7 +61,7 @@ impl Databases {
     fn wait_for_output(&self, line: &str, expected: &str) -> Result<()> {
         self.wait(line, || {
             let output = self.kubectl(&line.split(' ').collect::<Vec<_>>())?;
-            ensure!(output == expected, "it prints {output:?}");
+            ensure!(output == expected, "kubectl prints {output:?}");
             Ok(())
         })
     }
@@ -104,7 +104,7 @@ impl Databases {
     ) -> Result<bool> {
         self.wait_ready()?;
         let started = self.sql("select pg_postmaster_start_time()")?;
-        self.wait("ZooKeeper has the node", || {
+        self.wait("ZooKeeper has the znode", || {
             // A failed attempt may still have created the znode.
             let created = self.zookeeper(ZOOKEEPERS[0], &format!("create /{name}"));
             created.or_else(|_| self.zookeeper(ZOOKEEPERS[0], &format!("stat /{name}")))
@@ -118,13 +118,13 @@ impl Databases {
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()?;
-        let lines = BufReader::new(writer.stdout.take().context("it is piped")?).lines();
+        let lines = BufReader::new(writer.stdout.take().context("stdout is not piped")?).lines();
         let mut rows = lines
             .map_while(Result::ok)
             .filter_map(|line| line.parse::<usize>().ok());
         let before = rows.nth(ROWS_BEFORE_FAULT - 1);
         let caused = before
-            .context("PostgreSQL takes no writes")
+            .context("PostgreSQL accepts no writes")
             .and_then(|_| fault(self));
         writer.kill()?;
         writer.wait()?;

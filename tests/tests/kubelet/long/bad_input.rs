@@ -1,4 +1,5 @@
-//! Pods that misbehave or cannot run, with a real containerd: their status names the cause, and another pod does not notice.
+//! Kubelet test with a real containerd and an in-memory API: the status of a pod that misbehaves or cannot run names the cause, and another
+//! pod is not affected.
 
 use anyhow::{Result, ensure};
 use kontiki_api::catalogue::known;

@@ -1,4 +1,5 @@
-//! A flood of logs, a storm of execs and a volume that vanishes, in a lab: the node goes on, and another pod does not notice.
+//! Long cluster test in a lab (a local cluster of `kontiki lab`): a gigabyte of logs, many concurrent execs and volume directories that are
+//! removed on the node affect neither the node nor another pod.
 
 use anyhow::{Result, ensure};
 use kontiki_tests::lab::TestLab;

@@ -1,4 +1,5 @@
-//! Pulls from a registry that never answers, with a real containerd: their number is limited, and they delay no other pod.
+//! Kubelet test with a real containerd and an in-memory API: the number of concurrent image pulls from a registry that never answers is
+//! limited, and they delay no other pod.
 
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 
@@ -23,7 +24,11 @@ fn pulls_beyond_the_limit_wait_until_the_pod_of_a_hanging_pull_is_deleted() -> R
     let mut wait_for_pulls = |expected: usize| {
         until(&format!("{expected} pulls have begun"), WAIT_MAX, || {
             connections.extend(registry.incoming().map_while(Result::ok));
-            ensure!(connections.len() == expected, "{} have", connections.len());
+            ensure!(
+                connections.len() == expected,
+                "{} have begun",
+                connections.len()
+            );
             Ok(())
         })
     };
@@ -34,7 +39,7 @@ fn pulls_beyond_the_limit_wait_until_the_pod_of_a_hanging_pull_is_deleted() -> R
     }
     wait_for_pulls(limit)?;
     pull("waiting");
-    until("the last pod wants its image", WAIT_MAX, || {
+    until("the last pod has the event Pulling", WAIT_MAX, || {
         let events = node.api.objects(known::events());
         ensure!(
             events

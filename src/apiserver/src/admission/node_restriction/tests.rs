@@ -32,7 +32,7 @@ fn objects() -> FakeObjectReader {
 
 /// A write by the kubelet of node n1 to `resource[.group][/subresource] [namespace/]name`.
 fn write(at: &str, new: Option<&Value>, old: Option<&Value>) -> Result<(), String> {
-    let (resource, place) = at.split_once(' ').expect("a place");
+    let (resource, place) = at.split_once(' ').expect("a resource and a name");
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
     let (namespace, name) = place.split_once('/').unwrap_or(("", place));
@@ -326,7 +326,7 @@ fn a_kubelet_requests_certificates_for_itself() {
     let request_certificate = |name: &str, signer: &str| {
         let profile = kontiki_pki::Profile::client(name, "system:nodes");
         let pem = kontiki_pki::rotation::request(&profile)
-            .expect("asked")
+            .expect("a certificate request")
             .request_pem;
         let request = base64::engine::general_purpose::STANDARD.encode(pem);
         let new = json!({"spec": {"signerName": signer, "request": request}});

@@ -132,7 +132,7 @@ mod tests {
         let objects = testing::objects(namespaces.iter().map(namespace).collect());
         matched_resource(webhook, request, &testing::context(&objects))
             .now_or_never()
-            .expect("no conversion waits")
+            .expect("no conversion webhook is called")
             .map(|r| r.map(Resource::api_version))
             .map_err(|e| e.code())
     }

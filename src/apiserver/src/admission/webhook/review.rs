@@ -178,7 +178,7 @@ impl<'a> ReviewRequest<'a> {
     }
 }
 
-/// The options of the operation, as `meta.k8s.io/v1` has them.
+/// The options of the operation, as an object of `meta.k8s.io/v1`.
 fn options(request: &AdmissionRequest<'_>) -> Option<Value> {
     let kind = match request.operation {
         Operation::Create => "CreateOptions",

@@ -127,7 +127,10 @@ mod tests {
 
         let all = json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]});
         assert!(matches(&all, Delete, known::deployments(), ""));
-        assert!(!matches(&all, Update, pods, "status"), "a resource only");
+        assert!(
+            !matches(&all, Update, pods, "status"),
+            "* does not match subresources"
+        );
         let status = rule(json!(["*"]), json!(["*/status"]), "*");
         assert!(matches(&status, Update, nodes, "status"));
         assert!(!matches(&status, Update, nodes, ""));

@@ -35,7 +35,7 @@ impl WatchReplayer {
         }
     }
 
-    /// Registers a watcher whose backlog has all events after the revision `after`. The cache is complete up to the revision `now`.
+    /// Registers a watcher whose backlog has all events after the revision `after`. The cache is complete up to `current_revision`.
     /// Returns `None` if the history is compacted, or if a limit is reached.
     pub(super) async fn subscribe(
         &self,

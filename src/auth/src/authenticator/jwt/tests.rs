@@ -160,7 +160,7 @@ async fn claims_become_users() {
         claims
     };
     let jane = f.user(&key.token(claims(json!({})))).await;
-    let jane = jane.expect("she may log in");
+    let jane = jane.expect("the token is valid");
     assert_eq!((jane.name.as_str(), jane.uid.as_str()), ("jane", "jane"));
     assert_eq!(jane.groups, ["login:dev", "login:ops", AUTHENTICATED]);
     let extra: Vec<String> = jane
@@ -200,7 +200,11 @@ async fn new_keys_are_fetched_when_they_are_needed() {
     assert!(f.user(&old.token(json!({}))).await.is_some());
     f.issuers.keys.lock().insert(URL, vec![new.jwk()]);
     let token = new.token(json!({}));
-    assert_eq!(f.user(&token).await, None, "they were fetched a moment ago");
+    assert_eq!(
+        f.user(&token).await,
+        None,
+        "keys are not fetched again within the retry delay"
+    );
     let requests = f.issuers.requests.load(Ordering::Relaxed);
     assert_eq!(requests, 2, "discovery and keys");
     tokio::time::advance(Duration::from_secs(10)).await;
@@ -227,7 +231,10 @@ async fn a_dead_issuer_delays_no_other_and_a_reload_keeps_keys() {
     assert_eq!(started.elapsed(), Duration::ZERO);
     f.configure(&both[..1]);
     let unknown = f.jwt.authenticate_token(&key.token(json!({}))).await;
-    assert_eq!(unknown.expect("it may be of another kind"), None);
+    assert_eq!(
+        unknown.expect("a token of an unknown issuer is left to other authenticators"),
+        None
+    );
 }
 
 #[test]

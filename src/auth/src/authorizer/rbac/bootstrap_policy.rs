@@ -44,7 +44,7 @@ pub fn objects() -> Vec<PolicyObject> {
         if line.starts_with(' ') {
             let last = objects
                 .last_mut()
-                .expect("an object comes before its lines");
+                .expect("an indented line follows the header line of an object");
             add_line(&mut last.object, last.plural, &words);
         } else {
             objects.push(parse_head(&words));

@@ -15,10 +15,10 @@ use super::policy_rule::{describe, quoted, uncovered};
 use super::{GROUP, PolicyRule, RbacAuthorizer, RoleRef};
 use crate::authorizer::Attributes;
 
-/// The memory for the single permissions of a role. Their number is the product of the lengths of a rule's lists, so a role of a few
+/// The memory limit for a role split into single permissions. Their number is the product of the lengths of a rule's lists, so a role of a few
 /// kilobytes can have billions. A write beyond this limit is refused.
 const SPLIT_BYTES_MAX: usize = 32 << 20;
-/// The limit on the single permissions of a role times the texts in the user's rules, which bounds the time of their comparison. A write
+/// The limit on the single permissions of a role times the strings in the user's rules, which bounds the time of their comparison. A write
 /// beyond this limit is refused.
 const COMPARISONS_MAX: usize = 500_000_000;
 /// The maximum number of missing permissions that a refusal lists.

@@ -93,7 +93,7 @@ impl PolicyRule {
                 || self.resource_names.iter().any(|n| n == attributes.name))
     }
 
-    /// Whether it allows everything that the other rule allows, which comes from [`PolicyRule::split`].
+    /// Whether this rule allows everything that `other` allows. `other` must be a result of [`PolicyRule::split`].
     fn covers(&self, other: &PolicyRule) -> bool {
         let has_all = |owned: &[String], other: &[String]| other.iter().all(|x| has(owned, x));
         let has_url = |url: &String| self.non_resource_urls.iter().any(|u| url_matches(u, url));
@@ -112,7 +112,7 @@ impl PolicyRule {
                         .all(|n| self.resource_names.contains(n))))
     }
 
-    /// The number of texts in the rule.
+    /// The number of strings in the rule's lists.
     pub(super) fn text_count(&self) -> usize {
         self.fields().map(|(_, list)| list.len()).sum()
     }

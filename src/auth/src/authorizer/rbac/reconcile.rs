@@ -42,7 +42,7 @@ pub fn plan(existing: &Value, expected: &Value) -> ReconcileAction {
             map.entry(k.clone()).or_insert_with(|| v.clone());
         }
     }
-    // The controller for aggregation writes the rules of aggregated roles.
+    // The ClusterRole aggregation controller writes the rules of aggregated roles.
     if get(expected, &["aggregationRule"]).is_none() {
         let missing = uncovered(
             &PolicyRule::parse_all(existing),

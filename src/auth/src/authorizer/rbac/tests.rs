@@ -40,7 +40,7 @@ fn bindings_apply_in_their_namespace() {
         "system:serviceaccount:a:robot",
     );
     let ops = json!({"kind": "Group", "name": "ops"});
-    // A service account without a namespace belongs to that of the binding.
+    // A service account subject without a namespace is in the binding's namespace.
     let robot = json!({"kind": "ServiceAccount", "name": "robot"});
     let (cluster_role, role_in_a) = (("ClusterRole", "reader"), ("Role", "reader"));
     let rbac = rbac_with(&[

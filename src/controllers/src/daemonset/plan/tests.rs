@@ -1,4 +1,4 @@
-//! Unit tests of the DaemonSet plan, on a cluster of three nodes.
+//! Unit tests of the DaemonSet plan, on a cluster of three nodes. A pod is named `NODE-HASH`; the current template has the hash `new`. No I/O.
 
 use kontiki_api::ObjectMeta;
 use serde_json::{Value, json};
@@ -128,7 +128,11 @@ fn an_update_in_place_respects_max_unavailable() {
     assert_eq!(deleted(&plan_for(&set, with_new.clone())), ["b-old"]);
     with_new[2].ready = false;
     let plan = plan_for(&set, with_new);
-    assert_eq!(deleted(&plan), ["c-old"], "an unavailable pod goes first");
+    assert_eq!(
+        deleted(&plan),
+        ["c-old"],
+        "an unavailable pod is deleted first"
+    );
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Unit and property tests of the Deployment plan: rollouts run in rounds against an in-memory model of the ReplicaSets.
+//! Unit and property tests of the Deployment plan: rollouts run in rounds against an in-memory model of the ReplicaSets. In each round, one
+//! plan is executed and the ReplicaSets create and delete their pods.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -113,7 +114,7 @@ impl DeploymentModel {
         }
     }
 
-    /// Simulates one round in which the ReplicaSets create and delete pods. A pod is available after `slow` rounds; unavailable pods are
+    /// Simulates one round in which the ReplicaSets create and delete pods. A pod is available after `startup_rounds`; unavailable pods are
     /// deleted first.
     fn advance_pods(&mut self, slow: u32) {
         self.second += 1;

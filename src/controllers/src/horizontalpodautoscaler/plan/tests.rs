@@ -176,9 +176,13 @@ fn the_highest_proposal_counts_unless_others_fail() {
     );
     let failed = || Err("it is down".to_owned());
     let plan = decide(&hpa, 2, running(2), vec![failed(), external(19_000)]);
-    assert_eq!(size(&plan), Some(4), "it may grow by the other metric");
+    assert_eq!(
+        size(&plan),
+        Some(4),
+        "the other metric may scale the target up"
+    );
     let plan = decide(&hpa, 2, running(2), vec![failed(), external(1000)]);
-    assert_eq!(size(&plan), None, "but not shrink");
+    assert_eq!(size(&plan), None, "a failed metric prevents a scale-down");
     let cause = "unable to get metric rps: it is down on Service ns/s";
     assert_eq!(
         plan.warnings[0],

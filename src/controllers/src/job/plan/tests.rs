@@ -223,7 +223,7 @@ fn indexes_have_limits_of_their_own() {
     fail_index_0(&mut pods);
     assert_eq!(reconcile(&mut job, &mut pods), 0, "the index has failed");
     assert_eq!(job.status.failed_indexes.as_deref(), Some("0"));
-    assert!(job.finished().is_none(), "the other index goes on");
+    assert!(job.finished().is_none(), "the other index keeps running");
     set_phase(&mut pods, "Pending", "Succeeded");
     reconcile(&mut job, &mut pods);
     let failed = job.finished().expect("it has finished");

@@ -1,4 +1,5 @@
-//! Unit tests of the StatefulSet plan: its commands are applied to pods and claims in memory until the plan is empty.
+//! Unit tests of the StatefulSet plan: its commands are applied to pods and claims in memory until the plan is empty. A pod's image is
+//! the name of its revision.
 
 use proptest::prelude::*;
 use serde_json::json;

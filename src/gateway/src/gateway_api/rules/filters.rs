@@ -73,7 +73,7 @@ impl Rules<'_> {
         }
     }
 
-    /// Translates a header modifier; `None` if it sets the length of a message, which would let one message end inside another.
+    /// Translates a header modifier; `None` if it sets the length of a message, which would allow request smuggling.
     fn header_changes(&mut self, modifier: &HeaderModifier) -> Option<HeaderChanges> {
         let mut names = modifier
             .set

@@ -76,7 +76,7 @@ fn entry(message: &NeighbourMessage) -> Option<(Mac, IpAddr)> {
     Some((mac?, address?))
 }
 
-/// Turns off generic receive offload, as `ethtool -K LINK gro off` does (`linux/ethtool_netlink.h`). The link below has already merged the
+/// Turns off generic receive offload, as `ethtool -K LINK gro off` does (`linux/ethtool_netlink.h`). The underlying link has already merged the
 /// encapsulated packets, and a second attempt takes some 5 % of the processor time of a TCP stream.
 async fn disable_gro(link: &str) -> std::io::Result<()> {
     const MSG_FEATURES_SET: u8 = 12;

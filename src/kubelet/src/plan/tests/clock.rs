@@ -1,4 +1,6 @@
-//! Tests that the pod planner does not wait for the old time after the system clock is set back.
+//! Tests that the pod planner does not wait for the old time after the system clock is set back. No I/O.
+//!
+//! The fixture is built with `with_sandbox(id, attempt, ready)` and `with_container(name, attempt, state, exit_code)`, and plans at second 100.
 
 use super::*;
 

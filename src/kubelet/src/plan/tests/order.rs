@@ -1,4 +1,6 @@
-//! Tests of the order in which containers start, and of the last steps of a termination.
+//! Tests of the pod planner: the order in which containers start, and the last steps of a termination. No I/O.
+//!
+//! The fixture is built with `with_sandbox(id, attempt, ready)` and `with_container(name, attempt, state, exit_code)`, and plans at second 100.
 
 use super::*;
 

@@ -1,4 +1,6 @@
-//! Plans for the restart rule action `RestartAllContainers`.
+//! Tests of the pod planner for the restart rule action `RestartAllContainers`. Each such restart begins a new round of containers. No I/O.
+//!
+//! The fixture is built with `with_sandbox(id, attempt, ready)` and `with_container(name, attempt, state, exit_code)`.
 
 use super::*;
 use crate::restart_rounds::mark_containers_of_earlier_rounds;

@@ -120,8 +120,8 @@ impl PodWorkers {
         Ok(())
     }
 
-    /// Sets the CPU weight of the class Burstable to the sum of its pods' requests, after one of them has started, changed or ended. The
-    /// class competes with each Guaranteed pod as a whole.
+    /// Sets the CPU weight of the Burstable QoS cgroup to the sum of its pods' requests, after one of them has started, changed or ended.
+    /// That cgroup as a whole competes for CPU with each Guaranteed pod.
     pub(super) fn update_burstable_cgroup(&self, changed: &Pod) {
         if Qos::of(changed) != Qos::Burstable {
             return;

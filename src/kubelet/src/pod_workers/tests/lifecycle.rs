@@ -1,4 +1,7 @@
-//! Tests of unused volumes, hooks, the last phase and the cgroups of QoS classes.
+//! Tests of the pod workers with a fake API server and a fake container runtime: volumes, hooks, lost containers, status writes and the
+//! cgroups of QoS classes.
+//!
+//! `put_pod` takes the pod's name, fields of its spec, and fields of its only container.
 
 use super::*;
 use crate::testing::plugin::until;

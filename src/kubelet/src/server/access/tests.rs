@@ -135,7 +135,7 @@ async fn certificates_have_the_rights_of_their_user() {
     assert_eq!(
         fixture.reviews(),
         1,
-        "the first two are known without a review"
+        "the first two users are privileged and need no review"
     );
 }
 
@@ -157,7 +157,7 @@ async fn results_are_used_for_upstreams_times() {
     assert_eq!(fixture.get(&no_certificate, "robot", "/metrics").await, 401);
     *fixture.api.is_down.lock() = false;
     assert_eq!(fixture.get(&no_certificate, "robot", "/metrics").await, 200);
-    assert_eq!(fixture.reviews(), 1, "the permission is still known");
+    assert_eq!(fixture.reviews(), 1, "the permission is still cached");
     assert_eq!(fixture.get(&no_certificate, "robot", "/stats").await, 403);
     fixture.clock.advance(Duration::from_secs(29));
     assert_eq!(fixture.get(&no_certificate, "robot", "/stats").await, 403);

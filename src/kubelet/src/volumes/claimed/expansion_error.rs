@@ -21,7 +21,7 @@ pub(super) fn is_refusal(error: &DriverError) -> bool {
 
 /// The merge patch for the claim's status; `None` if the driver may still succeed, or if the status has the error already.
 ///
-/// `NodeResizeInfeasible` hands the expansion back to the resizer.
+/// `NodeResizeInfeasible` makes the external resizer responsible for the expansion again.
 pub(super) fn status_patch(
     bound: &BoundClaim,
     error: &DriverError,

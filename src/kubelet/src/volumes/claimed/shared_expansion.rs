@@ -11,7 +11,7 @@ use crate::volumes::{VolumeError, Volumes};
 /// The resizer sets this annotation on a claim whose driver needs no call on nodes.
 const NOT_REQUIRED_ANNOTATION: &str = "volume.kubernetes.io/node-expansion-not-required";
 
-/// The size that the volume has to grow to from `size_on_node`; `None` if this node has nothing to catch up on.
+/// The size that the volume has to grow to from `size_on_node`; `None` if this node does not have to expand it.
 fn missed_size(bound: &BoundClaim, size_on_node: Quantity) -> Option<Quantity> {
     let BoundClaim { claim, volume } = bound;
     let size = storage(&volume.spec.capacity)?;

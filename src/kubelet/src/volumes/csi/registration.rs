@@ -100,7 +100,7 @@ impl PluginHandler for CsiPlugin {
             registration_socket: plugin.registration_socket,
         };
         self.drivers.0.lock().insert(name.clone(), registered);
-        // Unused volumes may have waited for the driver in order to be unstaged. `released` is the queue for that.
+        // Unused volumes may have waited for the driver in order to be unstaged.
         for (paths, _) in self.layout.all_staged_volumes() {
             self.released.add(paths);
         }

@@ -208,7 +208,7 @@ impl CsiPlugin {
             if self.layout.is_used(&data) {
                 return Ok(());
             }
-            // A call that fails may have unstaged the volume all the same, so the next pod has to stage it again.
+            // A call that fails may still have unstaged the volume, so the next pod has to stage it again.
             self.staged.lock().remove(&paths.staging);
             if paths.staging.exists() {
                 let driver = self.drivers.get(&data.driver_name)?;
@@ -252,7 +252,7 @@ pub(super) fn remove_target(path: &Path) -> Result<(), VolumeError> {
     }
 }
 
-/// Unstages the volumes that were released, that is, unpublished from a pod, unless another pod still uses them.
+/// Unstages the volumes that were unpublished from a pod, unless another pod still uses them.
 pub(super) struct ReleasedVolumes(pub(super) Arc<CsiPlugin>);
 
 #[async_trait]

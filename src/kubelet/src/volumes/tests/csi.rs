@@ -193,7 +193,7 @@ async fn a_driver_that_hangs_delays_neither_other_volumes_nor_the_end_of_its_pod
         fixture
             .set_up(&inline)
             .await
-            .expect("the driver does this one");
+            .expect("the inline volume is set up");
         assert_eq!(
             fixture.driver.published().volume_context["csi.storage.k8s.io/ephemeral"],
             "true"
@@ -244,7 +244,7 @@ async fn volumes_are_unpublished_and_unstaged_after_a_kubelet_restart() {
     );
     assert!(
         fixture.volumes.pod_dir("u1").exists(),
-        "nothing is removed before"
+        "nothing is removed before the volume is unpublished"
     );
     fixture.tasks = Tasks::default();
     fixture.start_volumes().await;

@@ -1,4 +1,4 @@
-//! Tests of the occasions on which the files of a local volume get the group of a pod.
+//! Tests of when a pod's `fsGroup` is applied to a local volume, with a fake API server, fake mounts and a temporary directory.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Tests of the runtime's views that image volumes use, with a fake runtime.
+//! Tests of the views (read-only containerd snapshots of images) that image volumes use, with a fake runtime.
 
 use super::*;
 use crate::fake_runtime::FakeRuntime;

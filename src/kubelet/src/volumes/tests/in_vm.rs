@@ -170,7 +170,7 @@ async fn iscsi_disks_share_a_session_and_keep_their_files() {
         .expect("mounted");
     fs::write(first.join("file"), "kept").expect("written");
 
-    // This disk is newer than the session.
+    // This disk is created after the login, so the session has to be rescanned.
     shell(
         "tgtadm --lld iscsi --op new --mode logicalunit --tid 1 --lun 2 --backing-store /tmp/lun2",
     );
@@ -179,7 +179,7 @@ async fn iscsi_disks_share_a_session_and_keep_their_files() {
         .expect("mounted");
     assert!(!second.join("file").exists());
 
-    // A restarted kubelet knows the disks by their records.
+    // A restarted kubelet finds the disks through the record files in the pods' directories.
     let pod_volumes = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
     unmount(&pod_volumes, "first").await;
     assert_eq!(sessions(), 1);

@@ -1,4 +1,4 @@
-//! Tests of the sub-paths in a container's mounts.
+//! Tests of the sub-paths in a container's mounts, with fake mounts and a temporary directory.
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! The mode `wireguard`. On a kernel without WireGuard these tests check the refusal; `tests/vm` runs them on a kernel that has it.
+//! Tests of the pod network in mode `wireguard`, in network namespaces. On a kernel without WireGuard they check that the network refuses to
+//! start; `tests/vm` runs them on a kernel that has it.
 
 use std::net::TcpStream;
 
@@ -14,7 +15,7 @@ use super::{TestCluster, check_connectivity};
 use crate::ipv6;
 use crate::support::{TIMEOUT, config, run_agent, source_address_from};
 
-/// Counts the packets that leave a node and are not of the tunnel.
+/// Counts the packets that leave a node outside of the tunnel.
 const CLEARTEXT_RULES: [&str; 3] = [
     "add table ip seen",
     "add chain ip seen cleartext { type filter hook postrouting priority 200; }",

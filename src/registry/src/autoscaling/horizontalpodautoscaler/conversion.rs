@@ -1,4 +1,4 @@
-//! Conversion of autoscalers between `autoscaling/v1` and `autoscaling/v2`.
+//! Conversion of autoscalers between `autoscaling/v1` and `autoscaling/v2`. Part of the API server; no I/O.
 //!
 //! Version 1 has fields only for the utilization of the CPU. It carries the other fields of version 2 as JSON in annotations, in upstream's
 //! format, so that a client of version 1 keeps them when it writes an object back. Malformed annotations are dropped, as in upstream.

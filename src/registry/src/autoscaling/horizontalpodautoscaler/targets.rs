@@ -1,4 +1,4 @@
-//! The column `Targets` of autoscalers. No I/O.
+//! Formats the column `Targets` of `kubectl get hpa`: the current and target values of the metrics. No I/O.
 
 use kontiki_api::object::{get, int, list, text};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Tests of the strategy for autoscalers.
+//! Unit tests of the API server's defaults and validation of HorizontalPodAutoscalers.
 
 use super::*;
 use crate::testing::{cx, defaulted, fields};

@@ -1,4 +1,4 @@
-//! Tests of the strategy for Jobs.
+//! Unit tests of the API server's defaults, validation and table row of Jobs.
 
 use super::*;
 use crate::testing::{cx, defaulted, fields};

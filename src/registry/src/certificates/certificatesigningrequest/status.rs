@@ -1,4 +1,5 @@
 //! Defaults and validation of the status of CertificateSigningRequests: the conditions and the issued certificate.
+//! Part of the API server; no I/O.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

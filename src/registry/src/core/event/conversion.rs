@@ -1,4 +1,4 @@
-//! Conversion of events between `v1` and `events.k8s.io/v1`.
+//! Conversion of events between `v1` and `events.k8s.io/v1`. Part of the API server; no I/O.
 
 use serde_json::{Map, Value};
 

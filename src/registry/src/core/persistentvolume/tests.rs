@@ -1,4 +1,4 @@
-//! Tests of the strategy for PersistentVolumes.
+//! Unit tests of the API server's validation and warnings for PersistentVolumes.
 
 use super::*;
 use crate::core::persistentvolumeclaim::PersistentVolumeClaim;

@@ -1,4 +1,5 @@
 //! Validation of updates of a pod's spec, ephemeral containers and status (upstream's `ValidatePodUpdate` and related functions).
+//! Part of the API server; no I/O.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;

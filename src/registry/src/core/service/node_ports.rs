@@ -118,7 +118,7 @@ pub(super) fn allocate(
     allocator.errors
 }
 
-/// Hands out the ports of one request.
+/// Allocates the node ports of one request.
 struct Allocator<'a> {
     cx: &'a Context<'a>,
     taken: HashSet<i64>,
@@ -127,7 +127,7 @@ struct Allocator<'a> {
 }
 
 impl Allocator<'_> {
-    /// Takes a requested port, or records an error.
+    /// Allocates a requested port, or records an error.
     fn claim(&mut self, path: &Path, port: i64) {
         let range = self.cx.objects.node_ports();
         if !range.contains(&port) {
@@ -142,7 +142,7 @@ impl Allocator<'_> {
         }
     }
 
-    /// Takes a random free port, or records an error.
+    /// Allocates a random free port, or records an error.
     fn next(&mut self, path: &Path) -> Option<i64> {
         if self.cx.dry_run {
             self.last_dry_run_port += 1;

@@ -1,4 +1,4 @@
-//! Validation of Services (upstream's `ValidateService` and `ValidateServiceUpdate`).
+//! Validation of Services (upstream's `ValidateService` and `ValidateServiceUpdate`). Part of the API server; no I/O.
 
 use std::collections::HashSet;
 

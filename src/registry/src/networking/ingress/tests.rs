@@ -1,4 +1,4 @@
-//! Tests of the strategy for Ingresses.
+//! Unit tests of the API server's validation and table row of Ingresses.
 
 use super::*;
 use crate::testing::{cx, fields};

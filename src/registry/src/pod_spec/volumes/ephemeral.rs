@@ -1,4 +1,4 @@
-//! Validation of generic ephemeral volumes (upstream's `validateEphemeralVolumeSource`).
+//! Validation of generic ephemeral volumes (upstream's `validateEphemeralVolumeSource`). Part of the API server; no I/O.
 
 use std::collections::HashSet;
 

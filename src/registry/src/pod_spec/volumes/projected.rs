@@ -1,4 +1,4 @@
-//! Validation of projected volumes (upstream's `validateProjectionSources`).
+//! Validation of projected volumes (upstream's `validateProjectionSources`). Part of the API server; no I/O.
 
 use std::collections::HashSet;
 

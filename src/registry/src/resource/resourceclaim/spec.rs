@@ -1,4 +1,4 @@
-//! Validates the spec of a ResourceClaim, also within a ResourceClaimTemplate.
+//! Validates the spec of a ResourceClaim, also within a ResourceClaimTemplate. Part of the API server; no I/O.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;

@@ -1,4 +1,4 @@
-//! Validates the status of a ResourceClaim.
+//! Validates the status of a ResourceClaim. Part of the API server; no I/O.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! Validates the spec of a ResourceSlice.
+//! Validates the spec of a ResourceSlice. Part of the API server; no I/O.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{int, is_true, list, text};

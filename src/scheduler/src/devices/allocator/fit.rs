@@ -1,5 +1,8 @@
 //! Checks whether the device allocator can pick one more device: its use by other claims, its taints, capacity and counters, and the
-//! constraints of the claim.
+//! constraints of the claim. No I/O.
+//!
+//! An *alternative* is one way to satisfy a request (its `exactly`, or a subrequest), a *candidate* is a device that the node can access,
+//! and a *pick* assigns a candidate to an alternative. Both are passed as indexes into the lists of the search.
 
 use std::collections::BTreeMap;
 

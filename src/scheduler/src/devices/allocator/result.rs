@@ -1,4 +1,6 @@
-//! Builds the `AllocationResult` of a ResourceClaim from the picked devices: results, configuration and node selector.
+//! Builds the `AllocationResult` of a ResourceClaim from the picked devices: results, configuration and node selector. No I/O.
+//!
+//! A *pick* assigns a *candidate* (a device that the node can access) to an *alternative* (a request with `exactly`, or a subrequest).
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::node_selector::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};

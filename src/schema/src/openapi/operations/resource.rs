@@ -76,7 +76,7 @@ impl OperationBuilder<'_> {
 
     #[allow(
         clippy::too_many_arguments,
-        reason = "a row of a table, written as one"
+        reason = "each call reads like a row of a table"
     )]
     fn operation(
         &self,

@@ -59,7 +59,7 @@ fn items_are_merged_by_key() {
     let env = json!([{"name": "A", "value": "9"}, {"name": "N", "value": "n"}, {"name": "B", "value": "2"}]);
     assert_eq!(
         containers[0]["env"], env,
-        "what the patch names comes first, in its order"
+        "the items of the patch come first, in its order"
     );
 }
 
@@ -170,7 +170,7 @@ fn lists_of_scalars_are_merged_as_sets() {
     assert_eq!(
         got,
         Ok(json!(["example.com/a", "example.com/b"])),
-        "labels is no list, so nothing happens"
+        "labels is not a list, so nothing happens"
     );
 }
 

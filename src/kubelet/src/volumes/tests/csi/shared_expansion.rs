@@ -1,4 +1,5 @@
-//! Tests of the expansion of a CSI volume that several nodes have mounted.
+//! Tests of the expansion of a CSI volume that several nodes have mounted. The `Fixture` of the parent module has a fake API server and a
+//! fake driver, which records calls as `CALL VOLUME_HANDLE`, such as `expand h`.
 
 use super::*;
 

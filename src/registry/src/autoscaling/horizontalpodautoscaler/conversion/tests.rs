@@ -1,4 +1,5 @@
-//! Tests of the conversion of autoscalers.
+//! Unit tests of the conversion of HorizontalPodAutoscalers between `autoscaling/v2` and `v1`, which keeps the fields of `v2` in
+//! annotations.
 
 use super::*;
 
