@@ -151,7 +151,7 @@ fn build_files(
     fs::write(&image.kernel, &contents.kernel)?;
     let initrd = BufWriter::new(fs::File::create(&image.initrd)?);
     cpio::write(&contents.initramfs, initrd)?;
-    squash(&contents.root, &image.root, inputs.compression_level)?;
+    write_squashfs(&contents.root, &image.root, inputs.compression_level)?;
     let stub = contents.efi.contents(Path::new("/linuxx64.efi.stub"))?;
     uki::pack(stub, &image)?;
     step("root file system");
@@ -183,10 +183,10 @@ fn build_files(
 /// The files of the EFI system partition (ESP): the boot loader, whose menu is hidden unless a key is held, and the kernel of slot A, the
 /// first of the two A/B slots that upgrades alternate between.
 fn esp_files(boot_loader: &[u8], image: &Image) -> Result<BTreeMap<String, Vec<u8>>> {
-    let entry = BootEntry::new(Slot::A, &[]).text(DEFAULT_ENTRY);
+    let entry = BootEntry::new(Slot::A, &[]).render(DEFAULT_ENTRY);
     Ok(BTreeMap::from([
         ("EFI/BOOT/BOOTX64.EFI".into(), boot_loader.to_vec()),
-        (Slot::A.kernel().into(), fs::read(&image.uki)?),
+        (Slot::A.kernel_path().into(), fs::read(&image.uki)?),
         ("loader/loader.conf".into(), b"timeout 0\n".to_vec()),
         (format!("{ENTRIES_DIR}/{DEFAULT_ENTRY}"), entry.into_bytes()),
     ]))
@@ -212,7 +212,7 @@ fn fingerprint(inputs: &BuildInputs, scope: Scope) -> Result<String> {
 }
 
 /// Writes the tree as a squashfs file system.
-fn squash(tree: &FileTree, to: &Path, compression_level: u32) -> Result<()> {
+fn write_squashfs(tree: &FileTree, to: &Path, compression_level: u32) -> Result<()> {
     let _old = fs::remove_file(to);
     let mut child = Command::new("mksquashfs")
         .arg("-")

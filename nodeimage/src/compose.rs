@@ -13,8 +13,8 @@ use crate::tree::{FileEntry, FileTree};
 use crate::{deb, libraries};
 
 /// The path of `kontiki` in the image.
-pub(crate) const PROGRAM: &str = "/usr/bin/kontiki";
-const MODULES: &str = "/usr/lib/modules";
+pub(crate) const KONTIKI_PATH: &str = "/usr/bin/kontiki";
+const MODULES_DIR: &str = "/usr/lib/modules";
 /// Mount points, and directories that programs expect.
 const DIRECTORIES: [&str; 8] = [
     "/boot",
@@ -53,7 +53,7 @@ const PASSWD: &str = "root:x:0:0:root:/:/nonexistent\nnobody:x:65534:65534:nobod
 const GROUP: &str = "root:x:0:\nnogroup:x:65534:\n";
 const NSSWITCH: &str =
     "passwd: files\ngroup: files\nhosts: files dns\nprotocols: files\nservices: files\n";
-const CERTIFICATES: &str = "/etc/ssl/certs/ca-certificates.crt";
+const CA_BUNDLE_PATH: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// The contents of an image.
 #[derive(Debug)]
@@ -106,11 +106,11 @@ pub(crate) fn compose(
     }
     let mut efi = FileTree::default();
     root.move_subtree_to(Path::new("/usr/lib/systemd/boot/efi"), &mut efi);
-    certificates(&mut root)?;
-    root.data(PROGRAM, strip_debug_info(program)?, 0o755);
-    libraries::add(&mut root, &library_files)?;
-    let (kernel, modules) = self::kernel(kernel)?;
-    let initramfs = initramfs(&modules, stage1, &library_files)?;
+    bundle_certificates(&mut root)?;
+    root.add_file(KONTIKI_PATH, strip_debug_info(program)?, 0o755);
+    libraries::add_needed(&mut root, &library_files)?;
+    let (kernel, modules) = unpack_kernel(kernel)?;
+    let initramfs = build_initramfs(&modules, stage1, &library_files)?;
     for (path, entry) in modules.entries() {
         root.insert(path, entry.clone());
     }
@@ -143,7 +143,7 @@ pub fn strip_debug_info(program: &Path) -> Result<Vec<u8>> {
 }
 
 /// Concatenates all CA certificates into the bundle that programs expect.
-fn certificates(root: &mut FileTree) -> Result<()> {
+fn bundle_certificates(root: &mut FileTree) -> Result<()> {
     let mut ca_files = FileTree::default();
     root.move_subtree_to(Path::new("/usr/share/ca-certificates"), &mut ca_files);
     let mut bundle = Vec::new();
@@ -155,7 +155,7 @@ fn certificates(root: &mut FileTree) -> Result<()> {
     if bundle.is_empty() {
         bail!("the package ca-certificates contains no certificates");
     }
-    root.data(CERTIFICATES, bundle, 0o644);
+    root.add_file(CA_BUNDLE_PATH, bundle, 0o644);
     Ok(())
 }
 
@@ -164,24 +164,24 @@ fn add_system_files(root: &mut FileTree) {
         root.insert(path, FileEntry::Directory);
     }
     for (path, target) in LINKS {
-        root.link(path, target);
+        root.add_symlink(path, target);
     }
-    root.data("/etc/passwd", PASSWD, 0o644);
-    root.data("/etc/group", GROUP, 0o644);
-    root.data("/etc/nsswitch.conf", NSSWITCH, 0o644);
+    root.add_file("/etc/passwd", PASSWD, 0o644);
+    root.add_file("/etc/group", GROUP, 0o644);
+    root.add_file("/etc/nsswitch.conf", NSSWITCH, 0o644);
     let release = format!(
         "NAME=Kontiki\nID=kontiki\nPRETTY_NAME=\"Kontiki {0}\"\nVERSION_ID={0}\n",
         env!("CARGO_PKG_VERSION")
     );
-    root.data("/etc/os-release", release, 0o644);
+    root.add_file("/etc/os-release", release, 0o644);
 }
 
 /// The kernel image, and its modules with the indices of `depmod`.
-fn kernel(package: &Path) -> Result<(Vec<u8>, FileTree)> {
+fn unpack_kernel(package: &Path) -> Result<(Vec<u8>, FileTree)> {
     let is_kernel = |p: &Path| p.starts_with("/boot/") && p.to_string_lossy().contains("vmlinuz");
     let is_copyright = |p: &Path| p.starts_with("/usr/share/doc") && p.ends_with("copyright");
     let files = deb::unpack(package, |p| {
-        is_kernel(p) || is_copyright(p) || p.starts_with(MODULES)
+        is_kernel(p) || is_copyright(p) || p.starts_with(MODULES_DIR)
     })?;
     let (mut modules, mut image) = (FileTree::default(), None);
     for (path, entry) in files.entries() {
@@ -192,17 +192,20 @@ fn kernel(package: &Path) -> Result<(Vec<u8>, FileTree)> {
         }
     }
     let image = image.with_context(|| format!("{} has no kernel", package.display()))?;
-    let release = release(&modules)?;
+    let release = kernel_release(&modules)?;
     let scratch = tempfile::tempdir()?;
     let mut unmerged = FileTree::default();
-    for (path, entry) in modules.entries().filter(|(p, _)| p.starts_with(MODULES)) {
+    for (path, entry) in modules
+        .entries()
+        .filter(|(p, _)| p.starts_with(MODULES_DIR))
+    {
         // depmod only supports `/lib/modules`.
         unmerged.insert(
             Path::new("/").join(path.strip_prefix("/usr")?),
             entry.clone(),
         );
     }
-    unmerged.unpack(scratch.path())?;
+    unmerged.write_to_dir(scratch.path())?;
     run(Command::new("/sbin/depmod")
         .arg("-b")
         .arg(scratch.path())
@@ -211,35 +214,39 @@ fn kernel(package: &Path) -> Result<(Vec<u8>, FileTree)> {
     for index_file in std::fs::read_dir(&index_dir)? {
         let index_file = index_file?;
         if index_file.file_type()?.is_file() {
-            let to = Path::new(MODULES)
+            let to = Path::new(MODULES_DIR)
                 .join(&release)
                 .join(index_file.file_name());
-            modules.data(to, std::fs::read(index_file.path())?, 0o644);
+            modules.add_file(to, std::fs::read(index_file.path())?, 0o644);
         }
     }
     Ok((image, modules))
 }
 
 /// The kernel release, which is the name of the modules' directory.
-fn release(modules: &FileTree) -> Result<String> {
+fn kernel_release(modules: &FileTree) -> Result<String> {
     let mut dir_names = modules
         .entries()
-        .filter_map(|(p, _)| p.strip_prefix(MODULES).ok()?.iter().next());
+        .filter_map(|(p, _)| p.strip_prefix(MODULES_DIR).ok()?.iter().next());
     let release = dir_names.next().context("the kernel has no modules")?;
     Ok(release.to_string_lossy().into_owned())
 }
 
 /// The initramfs: the init program with its libraries, and the modules that it loads, numbered in load order.
-fn initramfs(modules: &FileTree, stage1: &Path, library_files: &FileTree) -> Result<FileTree> {
+fn build_initramfs(
+    modules: &FileTree,
+    stage1: &Path,
+    library_files: &FileTree,
+) -> Result<FileTree> {
     let mut tree = FileTree::default();
-    tree.data("/init", strip_debug_info(stage1)?, 0o755);
-    libraries::add(&mut tree, library_files)?;
-    tree.link("/lib64", "usr/lib64");
-    tree.link("/lib", "usr/lib");
+    tree.add_file("/init", strip_debug_info(stage1)?, 0o755);
+    libraries::add_needed(&mut tree, library_files)?;
+    tree.add_symlink("/lib64", "usr/lib64");
+    tree.add_symlink("/lib", "usr/lib");
     for directory in ["/dev", "/modules", "/proc", "/root", "/sys"] {
         tree.insert(directory, FileEntry::Directory);
     }
-    let release_dir = Path::new(MODULES).join(release(modules)?);
+    let release_dir = Path::new(MODULES_DIR).join(kernel_release(modules)?);
     let modules_dep = modules.contents(&release_dir.join("modules.dep"))?;
     for (i, path) in load_order(&String::from_utf8_lossy(modules_dep), &INITRAMFS_MODULES)
         .iter()
@@ -247,7 +254,7 @@ fn initramfs(modules: &FileTree, stage1: &Path, library_files: &FileTree) -> Res
     {
         let name = Path::new(path).file_name().unwrap_or_default();
         let to = format!("/modules/{i:02}-{}", name.to_string_lossy());
-        tree.data(to, modules.contents(&release_dir.join(path))?, 0o644);
+        tree.add_file(to, modules.contents(&release_dir.join(path))?, 0o644);
     }
     Ok(tree)
 }

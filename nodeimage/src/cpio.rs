@@ -8,9 +8,9 @@ use crate::tree::{FileEntry, FileTree};
 
 /// The alignment of headers and contents in bytes.
 const ALIGNMENT: usize = 4;
-const DIRECTORY: u32 = 0o040_755;
-const REGULAR: u32 = 0o100_000;
-const LINK: u32 = 0o120_777;
+const MODE_DIRECTORY: u32 = 0o040_755;
+const MODE_REGULAR: u32 = 0o100_000;
+const MODE_SYMLINK: u32 = 0o120_777;
 const TRAILER_NAME: &[u8] = b"TRAILER!!!";
 
 /// Writes the archive. Equal trees give equal bytes.
@@ -23,12 +23,12 @@ pub fn write(tree: &FileTree, mut out: impl Write) -> io::Result<()> {
         count += 1;
         let name = path.strip_prefix("/").unwrap_or(path);
         let (mode, contents) = match entry {
-            FileEntry::Directory => (DIRECTORY, &b""[..]),
+            FileEntry::Directory => (MODE_DIRECTORY, &b""[..]),
             FileEntry::File {
                 permissions,
                 contents,
-            } => (REGULAR | permissions, &**contents),
-            FileEntry::Link(target) => (LINK, target.as_os_str().as_bytes()),
+            } => (MODE_REGULAR | permissions, &**contents),
+            FileEntry::Link(target) => (MODE_SYMLINK, target.as_os_str().as_bytes()),
         };
         write_entry(&mut out, count, name.as_os_str().as_bytes(), mode, contents)?;
     }
@@ -65,13 +65,13 @@ mod tests {
     #[test]
     fn directories_come_before_their_contents() {
         let mut tree = FileTree::default();
-        tree.data("/a/b/c", "12345", 0o644);
-        tree.link("/a/b/d", "c");
+        tree.add_file("/a/b/c", "12345", 0o644);
+        tree.add_symlink("/a/b/d", "c");
         let mut bytes = Vec::new();
         write(&tree, &mut bytes).expect("written");
         assert_eq!(bytes.len() % ALIGNMENT, 0);
         let text = String::from_utf8_lossy(&bytes);
-        let places = [
+        let offsets = [
             "a\0",
             "a/b\0",
             "a/b/c\0",
@@ -79,7 +79,7 @@ mod tests {
             "a/b/d\0",
             "TRAILER!!!\0",
         ];
-        let places = places.map(|p| text.find(p).unwrap_or_else(|| panic!("{p:?} is missing")));
-        assert!(places.is_sorted(), "{places:?}");
+        let offsets = offsets.map(|p| text.find(p).unwrap_or_else(|| panic!("{p:?} is missing")));
+        assert!(offsets.is_sorted(), "{offsets:?}");
     }
 }

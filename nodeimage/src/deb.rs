@@ -47,7 +47,7 @@ pub fn unpack(package: &Path, wanted: impl Fn(&Path) -> bool) -> Result<FileTree
             let permissions = entry.header().mode()? & 0o777;
             let mut contents = Vec::new();
             entry.read_to_end(&mut contents)?;
-            tree.data(path, contents, permissions);
+            tree.add_file(path, contents, permissions);
         } else {
             bail!(
                 "{} of {} is neither a file nor a link",

@@ -19,11 +19,11 @@ const VERSION_PREFIXES: [&str; 3] = ["GLIBC_", "GLIBCXX_", "CXXABI_"];
 ///
 /// # Errors
 /// A library is not available, or lacks a symbol version.
-pub(crate) fn add(tree: &mut FileTree, available: &FileTree) -> Result<()> {
+pub(crate) fn add_needed(tree: &mut FileTree, available: &FileTree) -> Result<()> {
     let mut pending: Vec<(String, Dependencies)> = Vec::new();
     for (path, entry) in tree.entries() {
         if let FileEntry::File { contents, .. } = entry {
-            pending.push((path.display().to_string(), needs(contents)?));
+            pending.push((path.display().to_string(), elf_dependencies(contents)?));
         }
     }
     while let Some((file, needs)) = pending.pop() {
@@ -37,10 +37,10 @@ pub(crate) fn add(tree: &mut FileTree, available: &FileTree) -> Result<()> {
             let contents = available.contents(&path).with_context(|| {
                 format!("{file} needs {name}, but no package in the recipe provides it")
             })?;
-            provided.extend(versions(contents));
+            provided.extend(defined_versions(contents));
             if tree.get(&path).is_none() {
-                pending.push((name.clone(), self::needs(contents)?));
-                copy(tree, available, &path);
+                pending.push((name.clone(), elf_dependencies(contents)?));
+                copy_with_links(tree, available, &path);
             }
         }
         if let Some(missing) = needs.versions.difference(&provided).next() {
@@ -53,7 +53,7 @@ pub(crate) fn add(tree: &mut FileTree, available: &FileTree) -> Result<()> {
 }
 
 /// Copies a file, following and including symbolic links.
-fn copy(tree: &mut FileTree, available: &FileTree, path: &Path) {
+fn copy_with_links(tree: &mut FileTree, available: &FileTree, path: &Path) {
     let mut path = path.to_owned();
     while let Some(entry) = available.get(&path) {
         tree.insert(&path, entry.clone());
@@ -72,7 +72,7 @@ struct Dependencies {
 }
 
 /// The dependencies of an ELF file; none for other files.
-fn needs(contents: &[u8]) -> Result<Dependencies> {
+fn elf_dependencies(contents: &[u8]) -> Result<Dependencies> {
     if !contents.starts_with(b"\x7fELF") {
         return Ok(Dependencies::default());
     }
@@ -115,7 +115,7 @@ fn needs(contents: &[u8]) -> Result<Dependencies> {
 }
 
 /// The symbol versions that a library defines.
-fn versions(library: &[u8]) -> Vec<String> {
+fn defined_versions(library: &[u8]) -> Vec<String> {
     let read = || -> Result<Vec<String>> {
         let header = FileHeader64::<Endianness>::parse(library)?;
         let endian = header.endian()?;
@@ -140,11 +140,11 @@ fn versions(library: &[u8]) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn this_machine(paths: &[&str]) -> FileTree {
+    fn tree_of_host_files(paths: &[&str]) -> FileTree {
         let mut tree = FileTree::default();
         for path in paths {
             let to = Path::new("/usr").join(path.trim_start_matches("/"));
-            tree.file(Path::new(path), &to)
+            tree.copy_host_file(Path::new(path), &to)
                 .expect("the host has the library");
         }
         tree
@@ -159,12 +159,13 @@ mod tests {
         ];
         // Some libraries list the loader as a dependency and expect it among the libraries.
         let loader = "/lib/x86_64-linux-gnu/ld-linux-x86-64.so.2";
-        let available = this_machine(&[&libraries[..], &[loader]].concat());
+        let available = tree_of_host_files(&[&libraries[..], &[loader]].concat());
         let mut tree = FileTree::default();
         let program = std::env::current_exe().expect("this test");
-        tree.file(&program, Path::new("/test")).expect("readable");
+        tree.copy_host_file(&program, Path::new("/test"))
+            .expect("readable");
         // The loader has no dependencies.
-        let result = add(&mut tree, &available);
+        let result = add_needed(&mut tree, &available);
         assert!(result.is_ok(), "{result:?}");
         for library in libraries {
             let at = Path::new("/usr").join(library.trim_start_matches("/"));
@@ -172,17 +173,17 @@ mod tests {
         }
         let mut without_libraries = FileTree::default();
         without_libraries
-            .file(&program, Path::new("/test"))
+            .copy_host_file(&program, Path::new("/test"))
             .expect("readable");
-        let e =
-            add(&mut without_libraries, &FileTree::default()).expect_err("no library is available");
+        let e = add_needed(&mut without_libraries, &FileTree::default())
+            .expect_err("no library is available");
         assert!(e.to_string().contains("no package in the recipe"), "{e}");
     }
 
     #[test]
     fn scripts_have_no_dependencies() {
         assert_eq!(
-            needs(b"#!/bin/sh").expect("a text"),
+            elf_dependencies(b"#!/bin/sh").expect("a text"),
             Dependencies::default()
         );
     }

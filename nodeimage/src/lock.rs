@@ -39,7 +39,7 @@ pub struct LockedPackage {
 impl LockedPackage {
     /// The URL on Debian's mirror.
     pub fn url(&self) -> String {
-        format!("{MIRROR}/{}/{}", archive(&self.path), self.path)
+        format!("{MIRROR}/{}/{}", archive_name(&self.path), self.path)
     }
 }
 
@@ -119,10 +119,10 @@ impl PackageLock {
     /// A package cannot be downloaded.
     pub fn fetch(&self, cache: &Path) -> Result<Vec<PathBuf>> {
         let _guard = lock_dir(cache)?;
-        let missing = self.missing(cache)?;
+        let missing = self.missing_packages(cache)?;
         if !missing.is_empty() && download(&missing, cache, LockedPackage::url).is_err() {
             // Debian's mirror removes superseded versions.
-            let superseded = self.missing(cache)?;
+            let superseded = self.missing_packages(cache)?;
             download(&superseded, cache, |p| snapshot_url(&self.time, &p.path)).with_context(|| {
                 let names: Vec<&str> = superseded.iter().map(|p| &*p.name).collect();
                 format!(
@@ -131,7 +131,7 @@ impl PackageLock {
                 )
             })?;
         }
-        if let Some(p) = self.missing(cache)?.first() {
+        if let Some(p) = self.missing_packages(cache)?.first() {
             bail!("the download of {} {} is damaged", p.name, p.version);
         }
         Ok(self
@@ -141,7 +141,7 @@ impl PackageLock {
             .collect())
     }
 
-    fn missing(&self, cache: &Path) -> Result<Vec<&LockedPackage>> {
+    fn missing_packages(&self, cache: &Path) -> Result<Vec<&LockedPackage>> {
         let (present, mut missing): (Vec<_>, Vec<_>) = self
             .packages
             .iter()
@@ -198,7 +198,7 @@ fn cached_path(cache: &Path, package: &LockedPackage) -> PathBuf {
 }
 
 /// Security updates are in a separate archive, recognisable by their path.
-fn archive(path: &str) -> &'static str {
+fn archive_name(path: &str) -> &'static str {
     if path.starts_with("pool/updates/") {
         "debian-security"
     } else {
@@ -207,7 +207,7 @@ fn archive(path: &str) -> &'static str {
 }
 
 fn snapshot_url(time: &str, path: &str) -> String {
-    format!("{SNAPSHOTS}/{}/{time}/{path}", archive(path))
+    format!("{SNAPSHOTS}/{}/{time}/{path}", archive_name(path))
 }
 
 /// Downloads packages with apt's helper, which uses the proxies of the host.
@@ -232,7 +232,7 @@ fn download(
 ///
 /// # Errors
 /// The package lists cannot be downloaded or lack a package.
-pub fn newest(cache: &Path, kernel: &str) -> Result<PackageLock> {
+pub fn resolve_newest(cache: &Path, kernel: &str) -> Result<PackageLock> {
     let apt = IsolatedApt::new(&cache.join("apt"))?;
     let kernel = apt.show(&[kernel])?;
     let depends = field(&kernel, "Depends")?.split([' ', ',']);

@@ -87,7 +87,7 @@ fn run(args: Args) -> Result<()> {
                 .with_context(|| format!("cannot write {}", output.display()))
         }
         Args::Lock { kernel, cache } => {
-            let lock = lock::newest(&cache.join("packages"), &kernel)?;
+            let lock = lock::resolve_newest(&cache.join("packages"), &kernel)?;
             std::fs::write(lock::FILE, lock.text())
                 .with_context(|| format!("cannot write {}", lock::FILE))?;
             print(&format!(

@@ -27,7 +27,7 @@ pub(crate) fn document(lock: &PackageLock, root: &FileTree, fingerprint: &str) -
     for locked in &lock.packages {
         let licences = debian_licences(&locked.name, root);
         packages.push(json!({
-            "SPDXID": id("deb", &locked.name, ""),
+            "SPDXID": spdx_id("deb", &locked.name, ""),
             "name": locked.name,
             "versionInfo": locked.version,
             "downloadLocation": locked.url(),
@@ -42,7 +42,7 @@ pub(crate) fn document(lock: &PackageLock, root: &FileTree, fingerprint: &str) -
             }],
         }));
     }
-    packages.extend(crates()?);
+    packages.extend(crate_packages()?);
     let contains = packages[1..].iter().map(|p| {
         json!({
             "spdxElementId": "SPDXRef-image",
@@ -63,7 +63,7 @@ pub(crate) fn document(lock: &PackageLock, root: &FileTree, fingerprint: &str) -
         "name": "kontiki-image",
         "documentNamespace": format!("https://kontiki.dev/spdx/{fingerprint}"),
         "creationInfo": {
-            "created": created(&lock.time)?,
+            "created": spdx_time(&lock.time)?,
             "creators": [concat!("Tool: kontiki-image-", env!("CARGO_PKG_VERSION"))],
         },
         "packages": packages,
@@ -93,7 +93,7 @@ fn debian_licences(name: &str, root: &FileTree) -> Vec<String> {
 }
 
 /// The crates that the program `kontiki` contains.
-fn crates() -> Result<Vec<Value>> {
+fn crate_packages() -> Result<Vec<Value>> {
     let mut cargo = Command::new("cargo");
     cargo.current_dir(env!("CARGO_MANIFEST_DIR")).args([
         "tree",
@@ -120,7 +120,7 @@ fn crates() -> Result<Vec<Value>> {
             licence.replace('/', " OR ")
         };
         Some(json!({
-            "SPDXID": id("crate", name, version),
+            "SPDXID": spdx_id("crate", name, version),
             "name": name,
             "versionInfo": version,
             "downloadLocation": "NOASSERTION",
@@ -139,14 +139,14 @@ fn crates() -> Result<Vec<Value>> {
 }
 
 /// An SPDX ID, which may contain letters, digits, dots and dashes.
-fn id(kind: &str, name: &str, version: &str) -> String {
+fn spdx_id(kind: &str, name: &str, version: &str) -> String {
     let text = format!("SPDXRef-{kind}-{name}-{version}");
     let text = text.trim_end_matches('-');
     text.replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-")
 }
 
 /// `20260131T000000Z` as `2026-01-31T00:00:00Z`.
-fn created(time: &str) -> Result<String> {
+fn spdx_time(time: &str) -> Result<String> {
     let part = |from, to| time.get(from..to);
     let read = || {
         let (date, clock) = (
@@ -164,10 +164,13 @@ mod tests {
 
     #[test]
     fn ids_and_times_have_the_format_of_spdx() {
-        assert_eq!(id("deb", "libstdc++6", ""), "SPDXRef-deb-libstdc--6");
-        assert_eq!(id("crate", "tokio", "1.2.3"), "SPDXRef-crate-tokio-1.2.3");
-        let time = created("20260131T101112Z").expect("a time");
+        assert_eq!(spdx_id("deb", "libstdc++6", ""), "SPDXRef-deb-libstdc--6");
+        assert_eq!(
+            spdx_id("crate", "tokio", "1.2.3"),
+            "SPDXRef-crate-tokio-1.2.3"
+        );
+        let time = spdx_time("20260131T101112Z").expect("a time");
         assert_eq!(time, "2026-01-31T10:11:12Z");
-        assert!(created("today").is_err());
+        assert!(spdx_time("today").is_err());
     }
 }

@@ -89,11 +89,14 @@ fn load_modules() -> Result<()> {
 fn mount_root(root_spec: &str) -> Result<()> {
     let start = Instant::now();
     let device = loop {
-        if let Some(device) = find(root_spec) {
+        if let Some(device) = find_device(root_spec) {
             break device;
         }
         if start.elapsed() > DISK_TIMEOUT {
-            bail!("disk {root_spec} not found; available disks: {}", disks());
+            bail!(
+                "disk {root_spec} not found; available disks: {}",
+                block_device_names()
+            );
         }
         std::thread::park_timeout(DISK_POLL_INTERVAL);
     };
@@ -112,7 +115,7 @@ fn mount_root(root_spec: &str) -> Result<()> {
 }
 
 /// The device, if it has appeared.
-fn find(root_spec: &str) -> Option<PathBuf> {
+fn find_device(root_spec: &str) -> Option<PathBuf> {
     let Some(label) = root_spec.strip_prefix("PARTLABEL=") else {
         return Path::new(root_spec).exists().then(|| root_spec.into());
     };
@@ -125,7 +128,7 @@ fn find(root_spec: &str) -> Option<PathBuf> {
     Some(Path::new("/dev").join(matching.next()?.file_name()))
 }
 
-fn disks() -> String {
+fn block_device_names() -> String {
     let devices = fs::read_dir("/sys/class/block").into_iter().flatten();
     let names: Vec<String> = devices
         .flatten()

@@ -41,7 +41,12 @@ impl FileTree {
     }
 
     /// Adds a file with these contents.
-    pub fn data(&mut self, at: impl Into<PathBuf>, contents: impl Into<Vec<u8>>, permissions: u32) {
+    pub fn add_file(
+        &mut self,
+        at: impl Into<PathBuf>,
+        contents: impl Into<Vec<u8>>,
+        permissions: u32,
+    ) {
         let contents = contents.into();
         self.insert(
             at,
@@ -53,7 +58,7 @@ impl FileTree {
     }
 
     /// Adds a symbolic link.
-    pub fn link(&mut self, at: impl Into<PathBuf>, target: impl Into<PathBuf>) {
+    pub fn add_symlink(&mut self, at: impl Into<PathBuf>, target: impl Into<PathBuf>) {
         self.insert(at, FileEntry::Link(target.into()));
     }
 
@@ -61,11 +66,11 @@ impl FileTree {
     ///
     /// # Errors
     /// The file cannot be read.
-    pub fn file(&mut self, from: &Path, at: &Path) -> Result<()> {
+    pub fn copy_host_file(&mut self, from: &Path, at: &Path) -> Result<()> {
         let unreadable = || format!("cannot read {}", from.display());
         let contents = fs::read(from).with_context(unreadable)?;
         let permissions = fs::metadata(from).with_context(unreadable)?.permissions();
-        self.data(at, contents, permissions.mode() & 0o777);
+        self.add_file(at, contents, permissions.mode() & 0o777);
         Ok(())
     }
 
@@ -73,15 +78,15 @@ impl FileTree {
     ///
     /// # Errors
     /// A file cannot be read.
-    pub fn tree(&mut self, from: &Path, at: &Path) -> Result<()> {
+    pub fn copy_host_tree(&mut self, from: &Path, at: &Path) -> Result<()> {
         if !from.is_dir() {
-            return self.file(from, at);
+            return self.copy_host_file(from, at);
         }
         let entries =
             fs::read_dir(from).with_context(|| format!("cannot read {}", from.display()))?;
         for entry in entries {
             let entry = entry?;
-            self.tree(&entry.path(), &at.join(entry.file_name()))?;
+            self.copy_host_tree(&entry.path(), &at.join(entry.file_name()))?;
         }
         Ok(())
     }
@@ -130,7 +135,7 @@ impl FileTree {
     ///
     /// # Errors
     /// An entry cannot be written.
-    pub fn unpack(&self, directory: &Path) -> io::Result<()> {
+    pub fn write_to_dir(&self, directory: &Path) -> io::Result<()> {
         for (path, entry) in self.entries() {
             let to = directory.join(path.strip_prefix("/").unwrap_or(path));
             match entry {
@@ -204,10 +209,10 @@ mod tests {
     #[test]
     fn links_are_followed_within_the_tree() {
         let mut tree = FileTree::default();
-        tree.data("/usr/lib/a.so.1.2", "x", 0o644);
-        tree.link("/usr/lib/a.so.1", "a.so.1.2");
-        tree.link("/lib/a.so", "../usr/lib/a.so.1");
-        tree.link("/loop", "loop");
+        tree.add_file("/usr/lib/a.so.1.2", "x", 0o644);
+        tree.add_symlink("/usr/lib/a.so.1", "a.so.1.2");
+        tree.add_symlink("/lib/a.so", "../usr/lib/a.so.1");
+        tree.add_symlink("/loop", "loop");
         let read = |at: &str| tree.contents(Path::new(at)).map(<[u8]>::to_vec);
         assert_eq!(read("/lib/a.so").expect("there"), b"x");
         assert!(read("/loop").is_err());
@@ -220,7 +225,7 @@ mod tests {
         let archive = |files: &[&str]| {
             let mut tree = FileTree::default();
             for file in files {
-                tree.data(*file, *file, 0o600);
+                tree.add_file(*file, *file, 0o600);
             }
             let mut out = Vec::new();
             tree.write_tar(&mut out).expect("written");

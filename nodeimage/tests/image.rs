@@ -24,7 +24,7 @@ fn inputs(out: &Path) -> Result<BuildInputs> {
     })
 }
 
-fn built(inputs: &BuildInputs) -> Result<(Image, Vec<String>)> {
+fn build_with_steps(inputs: &BuildInputs) -> Result<(Image, Vec<String>)> {
     let mut steps = Vec::new();
     let image = build(inputs, |step, _| steps.push(step.to_owned()))?;
     Ok((image, steps))
@@ -37,13 +37,13 @@ fn builds_are_reproducible_and_incremental() -> Result<()> {
         inputs(&dir.path().join("1"))?,
         inputs(&dir.path().join("2"))?,
     );
-    let (image, _) = built(&first)?;
-    let (again, _) = built(&second)?;
+    let (image, _) = build_with_steps(&first)?;
+    let (again, _) = build_with_steps(&second)?;
     assert_eq!(
         fs::read_to_string(&image.checksums)?,
         fs::read_to_string(&again.checksums)?
     );
-    let (_, steps) = built(&first)?;
+    let (_, steps) = build_with_steps(&first)?;
     assert_eq!(steps, ["up to date"]);
 
     let list = Command::new("unsquashfs")

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kontiki_raft::{Op, Precondition, RaftStore, Store, StoreConfig, Txn, TxnOutcome};
 
-use histogram::totals;
+use histogram::count_and_sum;
 
 const VALUE_BYTES: usize = 1024;
 /// How long the writes are measured.
@@ -57,11 +57,11 @@ async fn run(config: StoreConfig) -> Result<(), Box<dyn Error>> {
     writeln!(out, "resident when opened: {} MiB", resident_mib()?)?;
     for writers in [1, 16, 64] {
         let metrics = store.metrics();
-        let (entries_before, _) = totals(&metrics.batch_txns);
-        let (syncs_before, sync_seconds_before) = totals(&metrics.fsync_seconds);
-        let counts = write(&store, writers).await?;
-        let (entries, _) = totals(&metrics.batch_txns);
-        let (syncs, sync_seconds) = totals(&metrics.fsync_seconds);
+        let (entries_before, _) = count_and_sum(&metrics.batch_txns);
+        let (syncs_before, sync_seconds_before) = count_and_sum(&metrics.fsync_seconds);
+        let counts = measure_writes(&store, writers).await?;
+        let (entries, _) = count_and_sum(&metrics.batch_txns);
+        let (syncs, sync_seconds) = count_and_sum(&metrics.fsync_seconds);
         let entries = entries - entries_before;
         let syncs = syncs - syncs_before;
         let sync_seconds = sync_seconds - sync_seconds_before;
@@ -129,7 +129,10 @@ struct WriteCounts {
 }
 
 /// Writes for [`WRITE_TIME`].
-async fn write(store: &Arc<RaftStore>, writers: usize) -> Result<WriteCounts, Box<dyn Error>> {
+async fn measure_writes(
+    store: &Arc<RaftStore>,
+    writers: usize,
+) -> Result<WriteCounts, Box<dyn Error>> {
     let begun = Instant::now();
     let cpu = cpu_time();
     let mut tasks = tokio::task::JoinSet::new();

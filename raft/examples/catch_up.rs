@@ -14,7 +14,7 @@ use bytes::Bytes;
 use kontiki_raft::{Bootstrap, Op, RaftStore, Store, Txn};
 use tokio_util::sync::CancellationToken;
 
-use support::{TestCluster, incompressible};
+use support::{TestCluster, incompressible_bytes};
 
 /// The size of the values that fill the state.
 const FILL_VALUE_BYTES: usize = 4096;
@@ -36,8 +36,8 @@ async fn main() {
         .map_or(64, |text| text.parse().expect("a number of writers"));
 
     let mut cluster = TestCluster::new();
-    cluster.start(Bootstrap::NewCluster).await;
-    cluster.join().await;
+    cluster.start_member(Bootstrap::NewCluster).await;
+    cluster.join_new_member().await;
     let store = cluster.store(0);
     let begun = Instant::now();
     fill(&store, megabytes).await;
@@ -56,7 +56,7 @@ async fn main() {
                     put(
                         &store,
                         format!("w/{writer}"),
-                        incompressible(1, VALUE_BYTES),
+                        incompressible_bytes(1, VALUE_BYTES),
                     )
                     .await;
                     written.fetch_add(1, Ordering::Relaxed);
@@ -74,7 +74,7 @@ async fn main() {
     print_line(&format!("before: {before:.0} writes/s"));
 
     let (from, begun) = (written.load(Ordering::Relaxed), Instant::now());
-    cluster.join().await;
+    cluster.join_new_member().await;
     let seconds = begun.elapsed().as_secs_f64();
     let during = rate(from, begun);
     print_line(&format!(
@@ -102,7 +102,7 @@ async fn fill(store: &RaftStore, megabytes: usize) {
         let ops = (0..FILL_OPS)
             .map(|n| Op::Put {
                 key: format!("fill/{txn:06}/{n:03}").into(),
-                value: incompressible(txn * FILL_OPS + n, FILL_VALUE_BYTES),
+                value: incompressible_bytes(txn * FILL_OPS + n, FILL_VALUE_BYTES),
                 ttl: None,
             })
             .collect();

@@ -83,7 +83,10 @@ mod tests {
     }
 
     /// Asserts that a value encodes to the expected bytes, and that these decode to the value.
-    fn golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T, expected: &str) {
+    fn assert_golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+        value: &T,
+        expected: &str,
+    ) {
         let bytes = encode(value);
         assert_eq!(hex(&bytes), expected, "the encoding of {value:?}");
         assert_eq!(&decode::<T>(&bytes).unwrap(), value);
@@ -117,13 +120,13 @@ mod tests {
             expires_at_ms: 1_700_000_000_000,
             value: Bytes::from_static(b"value"),
         };
-        golden(&record, "0101fb2c01fd0068e5cf8b0100000576616c7565");
+        assert_golden(&record, "0101fb2c01fd0068e5cf8b0100000576616c7565");
         let row = ChangeRow {
             key: Bytes::from_static(b"k"),
             put: true,
         };
-        golden(&row, "0101 6b01".replace(' ', "").as_str());
-        golden(&Revision(7), "0107");
+        assert_golden(&row, "0101 6b01".replace(' ', "").as_str());
+        assert_golden(&Revision(7), "0107");
     }
 
     #[test]
@@ -154,24 +157,24 @@ mod tests {
             time_ms: 5,
             txns: vec![txn],
         });
-        golden(
+        assert_golden(
             &entry(EntryPayload::Normal(txns)),
             "010203010005010300016109010162020163020001610176010 1fc0065cd1d010162"
                 .replace(' ', "")
                 .as_str(),
         );
         let compact = Arc::new(Command::Compact { to: Revision(4) });
-        golden(&entry(EntryPayload::Normal(compact)), "010203010104");
+        assert_golden(&entry(EntryPayload::Normal(compact)), "010203010104");
         let expire = Arc::new(Command::Expire {
             time_ms: 5,
             keys_max: 6,
         });
-        golden(&entry(EntryPayload::Normal(expire)), "01020301020506");
+        assert_golden(&entry(EntryPayload::Normal(expire)), "01020301020506");
         let advance = Arc::new(Command::Advance { revisions: 7 });
-        golden(&entry(EntryPayload::Normal(advance)), "010203010307");
-        golden(&entry(EntryPayload::Blank), "01020300");
+        assert_golden(&entry(EntryPayload::Normal(advance)), "010203010307");
+        assert_golden(&entry(EntryPayload::Blank), "01020300");
         let members = membership().membership().clone();
-        golden(
+        assert_golden(
             &entry(EntryPayload::Membership(members)),
             "010203020101010101016103613a31",
         );
@@ -183,11 +186,11 @@ mod tests {
             term: 2,
             voted_for: 1,
         };
-        golden(
+        assert_golden(
             &<Vote as RaftVote>::from_leader_id(leader, true),
             "0102010101",
         );
-        golden(&log_id(2, 3), "010203");
+        assert_golden(&log_id(2, 3), "010203");
         let applied = AppliedState {
             last: Some(log_id(2, 3)),
             membership: membership(),
@@ -197,7 +200,7 @@ mod tests {
                 time_ms: 6,
             },
         };
-        golden(&applied, "010102030100000101010101016103613a31050406");
+        assert_golden(&applied, "010102030100000101010101016103613a31050406");
     }
 
     #[test]

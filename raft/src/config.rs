@@ -95,7 +95,7 @@ impl StoreConfig {
         }
     }
 
-    pub(crate) fn check(&self) -> Result<(), OpenError> {
+    pub(crate) fn validate(&self) -> Result<(), OpenError> {
         let invalid = |reason: &str| {
             Err(OpenError::InvalidConfig {
                 reason: reason.to_owned(),

@@ -1,6 +1,6 @@
 //! The behaviour of every [`Store`], as checks that tests run against an implementation.
 //!
-//! Each check gets an empty store, and panics if the store behaves differently. [`all`] runs all checks.
+//! Each check gets an empty store, and panics if the store behaves differently. [`run_all`] runs all checks.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const WAIT_MAX: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Runs every check with a new store.
-pub async fn all<S, F>(new_store: impl Fn() -> F)
+pub async fn run_all<S, F>(new_store: impl Fn() -> F)
 where
     S: Store,
     F: Future<Output = S>,
@@ -93,7 +93,7 @@ fn value(kv: Option<KeyValue>) -> Option<Bytes> {
     kv.map(|kv| kv.value)
 }
 
-fn pairs(kvs: &[KeyValue]) -> Vec<(String, String)> {
+fn string_pairs(kvs: &[KeyValue]) -> Vec<(String, String)> {
     kvs.iter()
         .map(|kv| {
             (
@@ -104,7 +104,7 @@ fn pairs(kvs: &[KeyValue]) -> Vec<(String, String)> {
         .collect()
 }
 
-async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(WAIT_MAX, future)
         .await
         .unwrap_or_else(|_| panic!("{what} takes longer than {WAIT_MAX:?}"))
@@ -112,7 +112,7 @@ async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
 
 /// Waits until the store reaches a revision, for example by expiring keys.
 async fn wait_for_revision(store: &impl Store, revision: Revision) {
-    within("a revision", async {
+    with_timeout("a revision", async {
         while store.applied_revision() < revision {
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -7,6 +7,7 @@
 //! the members, [`leadership`] publishes the current leader, [`election_guard`] delays elections on
 //! overloaded machines, and [`maintenance`] expires keys, compacts history and purges the log.
 
+mod address_change;
 pub(crate) mod admin;
 mod election_guard;
 pub(crate) mod grpc;
@@ -20,7 +21,6 @@ pub(crate) mod node;
 pub(crate) mod peer_handler;
 pub(crate) mod propose;
 pub(crate) mod read_index;
-mod relocation;
 pub(crate) mod state_machine;
 pub(crate) mod store_core;
 pub(crate) mod transport;

@@ -11,21 +11,21 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use kontiki_base::private;
+use kontiki_base::private_dir;
 
 use crate::platform;
 use crate::{Bootstrap, OpenError};
 
 /// The file that marks a data directory.
-pub(crate) const MARKER: &str = "KONTIKI";
+pub(crate) const MARKER_FILE: &str = "KONTIKI";
 /// The temporary name of the marker while it is written. A crash may leave this file.
-const MARKER_NEW: &str = "KONTIKI.new";
+const MARKER_TEMP_FILE: &str = "KONTIKI.new";
 /// The directory of the first database.
-pub(crate) const DATABASE: &str = "db";
+pub(crate) const FIRST_DATABASE_DIR: &str = "db";
 /// The file that names the active database, unless that is the first one.
-const ACTIVE: &str = "ACTIVE";
-/// The temporary name of [`ACTIVE`] while it is written. A crash may leave this file.
-const ACTIVE_NEW: &str = "ACTIVE.new";
+const ACTIVE_FILE: &str = "ACTIVE";
+/// The temporary name of [`ACTIVE_FILE`] while it is written. A crash may leave this file.
+const ACTIVE_TEMP_FILE: &str = "ACTIVE.new";
 /// The name prefix of directories with received databases.
 pub(crate) const RECEIVED_PREFIX: &str = "db-";
 /// The name prefix of directories with RocksDB checkpoints that are being sent to other members as snapshots.
@@ -111,7 +111,7 @@ struct Marker {
 pub(crate) struct DataDir {
     path: PathBuf,
     /// The name of the database's directory.
-    active: String,
+    active_database: String,
     owner: MemberIdentity,
     ready: bool,
     /// The directory is locked as long as this file is open.
@@ -131,7 +131,7 @@ impl DataDir {
             check_cluster(cluster)?;
         }
         // The state contains every Secret of the cluster.
-        let restrict = || private::create_dir(path).map_err(|e| io_error("restrict", path, e));
+        let restrict = || private_dir::create_dir(path).map_err(|e| io_error("restrict", path, e));
         let (lock, ready, owner) = match inspect(path)? {
             DirectoryContents::Empty if *bootstrap == Bootstrap::Never => {
                 return Err(OpenError::Empty {
@@ -165,11 +165,11 @@ impl DataDir {
                     });
                 }
                 let ready = marker.stage == Stage::Ready;
-                let file = path.join(MARKER);
+                let file = path.join(MARKER_FILE);
                 let file = File::open(&file).map_err(|error| io_error("open", &file, error))?;
                 lock(path, &file)?;
                 restrict()?;
-                let database = path.join(active(path)?);
+                let database = path.join(read_active_database(path)?);
                 // Every RocksDB directory has a file `CURRENT`.
                 if ready && !database.join("CURRENT").exists() {
                     return Err(OpenError::CorruptDatabase {
@@ -180,11 +180,11 @@ impl DataDir {
                 (file, ready, marker.owner)
             }
         };
-        let active = active(path)?;
+        let active = read_active_database(path)?;
         remove_leftovers(path, &active).map_err(|error| io_error("clean up", path, error))?;
         Ok(DataDir {
             path: path.to_owned(),
-            active,
+            active_database: active,
             owner,
             ready,
             lock,
@@ -200,8 +200,8 @@ impl DataDir {
     }
 
     /// The directory of the database that was active when the data directory was opened.
-    pub(crate) fn database(&self) -> PathBuf {
-        self.path.join(&self.active)
+    pub(crate) fn database_path(&self) -> PathBuf {
+        self.path.join(&self.active_database)
     }
 
     /// Whether the database was complete when the directory was opened.
@@ -235,11 +235,13 @@ fn lock(path: &Path, file: &File) -> Result<(), OpenError> {
 }
 
 /// The name of the active database's directory.
-fn active(path: &Path) -> Result<String, OpenError> {
-    let file = path.join(ACTIVE);
+fn read_active_database(path: &Path) -> Result<String, OpenError> {
+    let file = path.join(ACTIVE_FILE);
     let text = match fs::read_to_string(&file) {
         Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DATABASE.to_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Ok(FIRST_DATABASE_DIR.to_owned());
+        }
         Err(error) => return Err(io_error("read", &file, error)),
     };
     let name = text
@@ -256,14 +258,14 @@ fn active(path: &Path) -> Result<String, OpenError> {
 }
 
 /// Makes another database the active one, atomically and durably.
-pub(crate) fn set_active(path: &Path, name: &str) -> io::Result<()> {
-    let new = path.join(ACTIVE_NEW);
+pub(crate) fn set_active_database(path: &Path, name: &str) -> io::Result<()> {
+    let new = path.join(ACTIVE_TEMP_FILE);
     let crc = crc32fast::hash(name.as_bytes());
     let mut file = File::create(&new)?;
     file.write_all(format!("{name} crc32: {crc:08x}\n").as_bytes())?;
     file.sync_all()?;
     fail::fail_point!("active-before-rename");
-    fs::rename(&new, path.join(ACTIVE))?;
+    fs::rename(&new, path.join(ACTIVE_FILE))?;
     fail::fail_point!("active-after-rename");
     File::open(path)?.sync_all()
 }
@@ -274,7 +276,7 @@ fn remove_leftovers(path: &Path, active: &str) -> io::Result<()> {
         let entry = entry?;
         let name = entry.file_name();
         let Some(name) = name.to_str() else { continue };
-        let database = name == DATABASE || name.starts_with(RECEIVED_PREFIX);
+        let database = name == FIRST_DATABASE_DIR || name.starts_with(RECEIVED_PREFIX);
         if (database && name != active) || name.starts_with(CHECKPOINT_PREFIX) {
             remove_directory(&entry.path());
         }
@@ -298,12 +300,12 @@ enum DirectoryContents {
 }
 
 fn inspect(path: &Path) -> Result<DirectoryContents, OpenError> {
-    let marker_path = path.join(MARKER);
+    let marker_path = path.join(MARKER_FILE);
     match fs::metadata(&marker_path) {
         Ok(metadata) if metadata.is_file() && metadata.len() <= MARKER_BYTES_MAX => {
             let bytes =
                 fs::read(&marker_path).map_err(|error| io_error("read", &marker_path, error))?;
-            let marker = parse(&bytes).map_err(|error| match error {
+            let marker = parse_marker(&bytes).map_err(|error| match error {
                 MarkerError::Newer(found) => OpenError::NewerFormat {
                     path: path.to_owned(),
                     found,
@@ -330,7 +332,7 @@ fn inspect(path: &Path) -> Result<DirectoryContents, OpenError> {
             } else {
                 Err(OpenError::Foreign {
                     path: path.to_owned(),
-                    marker: MARKER,
+                    marker: MARKER_FILE,
                 })
             }
         }
@@ -343,7 +345,7 @@ fn is_empty(path: &Path) -> io::Result<bool> {
     match fs::read_dir(path) {
         Ok(entries) => {
             for entry in entries {
-                if entry?.file_name() != MARKER_NEW {
+                if entry?.file_name() != MARKER_TEMP_FILE {
                     return Ok(false);
                 }
             }
@@ -392,7 +394,7 @@ impl Marker {
 
     /// Writes the marker atomically and durably, and returns it locked.
     fn write(&self, directory: &Path) -> Result<File, OpenError> {
-        let new = directory.join(MARKER_NEW);
+        let new = directory.join(MARKER_TEMP_FILE);
         let io = |error| io_error("write the marker file into", directory, error);
         let mut file = File::options()
             .write(true)
@@ -405,7 +407,7 @@ impl Marker {
         file.write_all(self.text().as_bytes()).map_err(io)?;
         file.sync_all().map_err(io)?;
         fail::fail_point!("marker-before-rename");
-        fs::rename(&new, directory.join(MARKER)).map_err(io)?;
+        fs::rename(&new, directory.join(MARKER_FILE)).map_err(io)?;
         fail::fail_point!("marker-after-rename");
         File::open(directory)
             .and_then(|directory| directory.sync_all())
@@ -421,7 +423,7 @@ enum MarkerError {
     Corrupt(String),
 }
 
-fn parse(bytes: &[u8]) -> Result<Marker, MarkerError> {
+fn parse_marker(bytes: &[u8]) -> Result<Marker, MarkerError> {
     let corrupt = |reason: &str| MarkerError::Corrupt(reason.to_owned());
     let text = std::str::from_utf8(bytes).map_err(|_| corrupt("it is not text"))?;
     let mut lines = text.lines();
@@ -498,25 +500,25 @@ mod tests {
         let open = || DataDir::open(&path, Some("a"), &Bootstrap::NewCluster).unwrap();
         {
             let mut first = open();
-            assert_eq!(first.database(), path.join("db"));
+            assert_eq!(first.database_path(), path.join("db"));
             database(&path, "db");
             first.set_ready().unwrap();
         }
         database(&path, "db-1");
         database(&path, "outgoing-1");
         fs::write(path.join("kept"), "another program's").unwrap();
-        assert_eq!(open().database(), path.join("db"));
+        assert_eq!(open().database_path(), path.join("db"));
         assert_eq!(names(&path), ["KONTIKI", "db", "kept"]);
 
         database(&path, "db-1");
         database(&path, "db-2");
-        set_active(&path, "db-1").unwrap();
-        assert_eq!(open().database(), path.join("db-1"));
+        set_active_database(&path, "db-1").unwrap();
+        assert_eq!(open().database_path(), path.join("db-1"));
         assert_eq!(names(&path), ["ACTIVE", "KONTIKI", "db-1", "kept"]);
 
         database(&path, "db-2");
-        set_active(&path, "db-2").unwrap();
-        assert_eq!(open().database(), path.join("db-2"));
+        set_active_database(&path, "db-2").unwrap();
+        assert_eq!(open().database_path(), path.join("db-2"));
         fs::remove_dir_all(path.join("db-2")).unwrap();
         let missing = DataDir::open(&path, Some("a"), &Bootstrap::NewCluster);
         assert!(matches!(missing, Err(OpenError::CorruptDatabase { .. })));
@@ -530,7 +532,7 @@ mod tests {
         database(&path, "db");
         let elsewhere = format!("../x crc32: {:08x}\n", crc32fast::hash(b"../x"));
         for text in ["", "db-1\n", "db-1 crc32: 00000000\n", &elsewhere] {
-            fs::write(path.join(ACTIVE), text).unwrap();
+            fs::write(path.join(ACTIVE_FILE), text).unwrap();
             let refused = DataDir::open(&path, Some("a"), &Bootstrap::NewCluster);
             assert!(
                 matches!(refused, Err(OpenError::CorruptMarker { .. })),

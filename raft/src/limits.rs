@@ -42,23 +42,23 @@ pub(crate) const LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// after the snapshot.
 pub(crate) const LOG_BYTES_SNAPSHOT_MAX: u64 = 1024 * 1024 * 1024;
 /// How long entries that all members have stay in the log.
-pub(crate) const LOG_AGE_KEPT: Duration = Duration::from_secs(5 * 60);
+pub(crate) const LOG_RETENTION_TIME: Duration = Duration::from_secs(5 * 60);
 /// Entries that stay in the log when it is purged by age. Members that lag behind by fewer entries never need a
 /// snapshot.
 pub(crate) const LOG_ENTRIES_KEPT: u64 = 1024;
 /// Entries that stay in the log when it is purged by size.
 pub(crate) const LOG_ENTRIES_KEPT_MIN: u64 = 16;
 /// A member that has been silent for longer does not keep the others from purging the log by age.
-pub(crate) const LOG_NEEDED_AFTER_CONTACT: Duration = Duration::from_secs(10);
+pub(crate) const LOG_RETENTION_SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The log is purged in extents (runs of entries) that are closed at about this size or age.
 pub(crate) const LOG_EXTENT_BYTES: u64 = 4 * 1024 * 1024;
-pub(crate) const LOG_EXTENT_TIME: Duration = Duration::from_secs(60);
+pub(crate) const LOG_EXTENT_AGE_MAX: Duration = Duration::from_secs(60);
 /// Bytes of applied entries that are cached for other members.
-pub(crate) const LOG_MEMORY_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const LOG_CACHE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Bytes of entries that are sent or applied at a time. A single entry may be bigger.
 pub(crate) const APPEND_BYTES_MAX: usize = 1024 * 1024;
 /// How long the log is kept for a member that installs a received snapshot.
-pub(crate) const SNAPSHOT_INSTALL_MAX: Duration = Duration::from_secs(30);
+pub(crate) const SNAPSHOT_INSTALL_TIME_MAX: Duration = Duration::from_secs(30);
 /// Bytes of a snapshot chunk.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
 /// The rate at which a snapshot is sent. It leaves disk time for the log.
@@ -99,7 +99,7 @@ pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The maximum number of voters. More would make every write wait for more disks without benefit.
 pub(crate) const VOTERS_MAX: usize = 5;
 /// A learner that lags behind by at most this many entries may become a voter.
-pub(crate) const CAUGHT_UP_ENTRIES_MAX: u64 = 256;
+pub(crate) const PROMOTION_LAG_MAX: u64 = 256;
 /// The time between two checks of the members by the leader.
 pub(crate) const MEMBERS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A member is unhealthy after this time without an answer.
@@ -113,7 +113,7 @@ pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two attempts to join a cluster.
 pub(crate) const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a leader that stops tries to transfer the leadership.
-pub(crate) const LEADERSHIP_TRANSFER_MAX: Duration = Duration::from_secs(2);
+pub(crate) const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Rows of history that are read for a page of changes.
 pub(crate) const HISTORY_PAGE_ROWS_MAX: usize = 256;
 /// Rows of history that one step of the garbage collection removes.

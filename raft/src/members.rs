@@ -54,7 +54,7 @@ pub struct Leadership {
     /// The id of the leader, if it is known.
     pub leader: Option<u64>,
     /// Whether this master leads, and has applied everything that was committed before its election.
-    pub leads: bool,
+    pub is_leader: bool,
 }
 
 /// Why a request about the membership failed.

@@ -14,7 +14,7 @@ use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::limits::{self, HISTORY_PAGE_ROWS_MAX};
-use crate::observers::{History, Observer, ObserverRegistration, Observers, Scan};
+use crate::observers::{History, Observer, ObserverRegistration, Observers, ScanCallback};
 use crate::platform::now_ms;
 use crate::record::Record;
 use crate::transaction::{self, Effect, StateView, evaluate};
@@ -35,11 +35,11 @@ pub fn memory() -> MemoryStore {
         .expect("the system can start threads");
     MemoryStore {
         inner,
-        expiry: Mutex::new(Some(thread)),
+        expiry_thread: Mutex::new(Some(thread)),
         leadership: watch::Sender::new(Leadership {
             term: 1,
             leader: Some(1),
-            leads: true,
+            is_leader: true,
         }),
     }
 }
@@ -47,7 +47,7 @@ pub fn memory() -> MemoryStore {
 /// A [`Store`] in memory.
 pub struct MemoryStore {
     inner: Arc<MemoryInner>,
-    expiry: Mutex<Option<JoinHandle<()>>>,
+    expiry_thread: Mutex<Option<JoinHandle<()>>>,
     /// This store always leads.
     leadership: watch::Sender<Leadership>,
 }
@@ -58,9 +58,9 @@ struct MemoryInner {
     writer: Mutex<WriterState>,
     state: RwLock<MemoryState>,
     observers: Arc<Observers>,
-    txns: AtomicU64,
-    expired: AtomicU64,
-    wake: Condvar,
+    txns_total: AtomicU64,
+    expired_total: AtomicU64,
+    wake_expiry_thread: Condvar,
 }
 
 #[derive(Default)]
@@ -75,21 +75,21 @@ struct MemoryState {
     /// The versions of each key, oldest first; `None` is a deletion.
     keys: BTreeMap<Bytes, Vec<(Revision, Option<Record>)>>,
     changes: BTreeMap<Revision, Vec<Arc<Change>>>,
-    deadlines: BTreeSet<(u64, Bytes)>,
+    expiry_index: BTreeSet<(u64, Bytes)>,
 }
 
 impl StateView for &MemoryState {
     fn get(&mut self, key: &Bytes) -> Result<Option<Record>, StoreError> {
-        Ok(self.at(key, self.revision))
+        Ok(self.record_at(key, self.revision))
     }
 }
 
 impl MemoryState {
-    fn at(&self, key: &[u8], at: Revision) -> Option<Record> {
+    fn record_at(&self, key: &[u8], at: Revision) -> Option<Record> {
         version_at(self.keys.get(key)?, at)
     }
 
-    fn check(&self, at: Option<Revision>) -> Result<Revision, StoreError> {
+    fn readable_revision(&self, at: Option<Revision>) -> Result<Revision, StoreError> {
         let at = at.unwrap_or(self.revision);
         StoreError::check_readable(at, self.revision, self.compacted)?;
         Ok(at)
@@ -120,15 +120,15 @@ impl MemoryState {
         self.revision = revision;
         let changes: Vec<Arc<Change>> = effects
             .iter()
-            .map(|effect| Arc::new(effect.change(revision)))
+            .map(|effect| Arc::new(effect.to_change(revision)))
             .collect();
         for effect in effects {
             if let Some(old) = effect.old.filter(|old| old.expires_at_ms != 0) {
-                self.deadlines
+                self.expiry_index
                     .remove(&(old.expires_at_ms, effect.key.clone()));
             }
             if let Some(new) = effect.new.as_ref().filter(|new| new.expires_at_ms != 0) {
-                self.deadlines
+                self.expiry_index
                     .insert((new.expires_at_ms, effect.key.clone()));
             }
             self.keys
@@ -171,7 +171,7 @@ impl MemoryInner {
         let mut writer = self.writer.lock();
         while !writer.closed {
             let now_ms = now_ms();
-            let first = self.state.read().deadlines.first().cloned();
+            let first = self.state.read().expiry_index.first().cloned();
             match first {
                 Some((at_ms, key)) if at_ms <= now_ms => {
                     let mut state = self.state.write();
@@ -180,21 +180,21 @@ impl MemoryInner {
                     let changes = state.write(effect.into_iter().collect());
                     let revision = state.revision;
                     drop(state);
-                    self.expired.fetch_add(1, Ordering::Relaxed);
+                    self.expired_total.fetch_add(1, Ordering::Relaxed);
                     self.observers.publish(&changes, revision);
                 }
                 Some((at_ms, _)) => {
                     let wait = Duration::from_millis(at_ms - now_ms);
-                    self.wake.wait_for(&mut writer, wait);
+                    self.wake_expiry_thread.wait_for(&mut writer, wait);
                 }
-                None => self.wake.wait(&mut writer),
+                None => self.wake_expiry_thread.wait(&mut writer),
             }
         }
     }
 }
 
 impl History for MemoryInner {
-    fn scan(&self, range: &Range, scan: &mut Scan<'_>) -> Result<(), StoreError> {
+    fn scan(&self, range: &Range, scan: &mut ScanCallback<'_>) -> Result<(), StoreError> {
         let state = self.state.read();
         let kvs = state.records(range, state.revision);
         scan(vec![Box::new(kvs)], state.revision);
@@ -215,7 +215,7 @@ impl History for MemoryInner {
                 compacted: state.compacted,
             });
         }
-        state.check(Some(to))?;
+        state.readable_revision(Some(to))?;
         let mut changes = Vec::new();
         let mut next = from;
         let mut rows = 0;
@@ -246,14 +246,14 @@ impl Store for MemoryStore {
         if writer.closed {
             return Err(StoreError::Closed);
         }
-        self.inner.txns.fetch_add(1, Ordering::Relaxed);
+        self.inner.txns_total.fetch_add(1, Ordering::Relaxed);
         let mut state = self.inner.state.write();
         let (outcome, effects) = evaluate(&mut &*state, &txn, state.revision, now_ms())?;
         let changes = state.write(effects);
         let revision = state.revision;
         drop(state);
         self.inner.observers.publish(&changes, revision);
-        self.inner.wake.notify_one();
+        self.inner.wake_expiry_thread.notify_one();
         Ok(outcome)
     }
 
@@ -265,7 +265,7 @@ impl Store for MemoryStore {
     }
 
     fn applied_revision(&self) -> Revision {
-        self.inner.observers.published()
+        self.inner.observers.published_revision()
     }
 
     fn compacted_revision(&self) -> Revision {
@@ -274,8 +274,8 @@ impl Store for MemoryStore {
 
     fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<KeyValue>, StoreError> {
         let state = self.inner.state.read();
-        let at = state.check(at)?;
-        Ok(transaction::key_value(key, state.at(key, at)))
+        let at = state.readable_revision(at)?;
+        Ok(transaction::key_value(key, state.record_at(key, at)))
     }
 
     fn range(
@@ -285,7 +285,7 @@ impl Store for MemoryStore {
         limit: usize,
     ) -> Result<RangePage, StoreError> {
         let state = self.inner.state.read();
-        let revision = state.check(at)?;
+        let revision = state.readable_revision(at)?;
         let mut records = state.records(&range, revision);
         let limit = if limit == 0 { usize::MAX } else { limit };
         let kvs: Vec<KeyValue> = records.by_ref().take(limit).collect();
@@ -313,7 +313,7 @@ impl Store for MemoryStore {
         observer: Arc<dyn Observer>,
     ) -> Result<ObserverRegistration, StoreError> {
         let history = self.inner.as_ref();
-        self.inner.observers.observe(history, range, observer)
+        self.inner.observers.register(history, range, observer)
     }
 
     async fn compact(&self, to: Revision) -> Result<(), StoreError> {
@@ -342,8 +342,8 @@ impl Store for MemoryStore {
         StoreMetrics {
             applied_revision: self.applied_revision().0,
             compacted_revision: self.compacted_revision().0,
-            txns_total: self.inner.txns.load(Ordering::Relaxed),
-            expired_total: self.inner.expired.load(Ordering::Relaxed),
+            txns_total: self.inner.txns_total.load(Ordering::Relaxed),
+            expired_total: self.inner.expired_total.load(Ordering::Relaxed),
             ..StoreMetrics::default()
         }
     }
@@ -357,8 +357,8 @@ impl MemoryStore {
     fn close(&self) {
         self.inner.writer.lock().closed = true;
         self.inner.observers.close();
-        self.inner.wake.notify_all();
-        let thread = self.expiry.lock().take();
+        self.inner.wake_expiry_thread.notify_all();
+        let thread = self.expiry_thread.lock().take();
         if let Some(thread) = thread
             && let Err(panic) = thread.join()
         {
@@ -371,6 +371,6 @@ impl Drop for MemoryStore {
     fn drop(&mut self) {
         self.inner.writer.lock().closed = true;
         self.inner.observers.close();
-        self.inner.wake.notify_all();
+        self.inner.wake_expiry_thread.notify_all();
     }
 }

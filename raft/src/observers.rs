@@ -5,7 +5,7 @@
 //! every registration falls between two deliveries.
 //!
 //! A snapshot from another member replaces the whole state and skips many revisions
-//! ([`Observers::replaced`]). If the history of the new state reaches back to the old revision,
+//! ([`Observers::catch_up_after_snapshot`]). If the history of the new state reaches back to the old revision,
 //! observers receive the skipped changes from it. Otherwise they receive the whole new state.
 
 use std::sync::Arc;
@@ -30,19 +30,19 @@ pub trait Observer: Send + Sync + 'static {
     ///
     /// This is always the first call. It is repeated when the store installs a snapshot whose
     /// history lacks the changes in between.
-    fn replace(&self, parts: Vec<StatePart<'_>>, revision: Revision);
+    fn replace_state(&self, parts: Vec<StatePart<'_>>, revision: Revision);
 
     /// Applies changes of the range, in the order of their revisions. One call has all changes of a transaction.
-    fn applied(&self, changes: &[Arc<Change>]);
+    fn apply_changes(&self, changes: &[Arc<Change>]);
 }
 
 /// Receives all key-values of a range and their revision.
-pub(crate) type Scan<'a> = dyn FnMut(Vec<StatePart<'_>>, Revision) + 'a;
+pub(crate) type ScanCallback<'a> = dyn FnMut(Vec<StatePart<'_>>, Revision) + 'a;
 
 /// The state and its history, as observers need them.
 pub(crate) trait History {
     /// Calls `scan` with all key-values of the range in one consistent state.
-    fn scan(&self, range: &Range, scan: &mut Scan<'_>) -> Result<(), StoreError>;
+    fn scan(&self, range: &Range, scan: &mut ScanCallback<'_>) -> Result<(), StoreError>;
 
     /// The changes of the range in the revisions `from..=to`, whole transactions, from about `rows_max` rows of
     /// history.
@@ -70,7 +70,7 @@ struct Registrations {
     next_id: u64,
     /// The history can be read up to this revision. It is ahead of the published revision only
     /// while observers catch up with a snapshot.
-    readable: Revision,
+    readable_revision: Revision,
     entries: Vec<Registration>,
 }
 
@@ -79,12 +79,12 @@ struct Registrations {
 pub(crate) struct Observers {
     registrations: Mutex<Registrations>,
     /// All observers have the changes up to this revision.
-    published: AtomicU64,
+    published_revision: AtomicU64,
 }
 
 impl Observers {
-    pub(crate) fn published(&self) -> Revision {
-        Revision(self.published.load(Ordering::Acquire))
+    pub(crate) fn published_revision(&self) -> Revision {
+        Revision(self.published_revision.load(Ordering::Acquire))
     }
 
     /// Delivers changes that can already be read from the store. `upto` is the revision of the last of them, or a later
@@ -95,22 +95,26 @@ impl Observers {
             registration.deliver(changes);
         }
         // Readers that see this revision rely on the observers having reached it.
-        self.published.store(upto.0, Ordering::Release);
+        self.published_revision.store(upto.0, Ordering::Release);
     }
 
     /// Brings all observers to `upto` after a snapshot has replaced the state. Blocks until they
     /// are done; new observers can register meanwhile.
-    pub(crate) fn replaced(&self, history: &dyn History, upto: Revision) -> Result<(), StoreError> {
-        let from = self.published().next();
+    pub(crate) fn catch_up_after_snapshot(
+        &self,
+        history: &dyn History,
+        upto: Revision,
+    ) -> Result<(), StoreError> {
+        let from = self.published_revision().next();
         if upto < from {
             return Ok(());
         }
-        self.registrations.lock().readable = upto;
+        self.registrations.lock().readable_revision = upto;
         match self.replay_to_all(history, from, upto) {
             Err(StoreError::Compacted { .. }) => self.replace_all(history)?,
             other => other?,
         }
-        self.published.store(upto.0, Ordering::Release);
+        self.published_revision.store(upto.0, Ordering::Release);
         Ok(())
     }
 
@@ -128,7 +132,7 @@ impl Observers {
                 registration.deliver(&page.changes);
             }
             next = page.next;
-            self.published.store(next.0 - 1, Ordering::Release);
+            self.published_revision.store(next.0 - 1, Ordering::Release);
         }
         Ok(())
     }
@@ -144,7 +148,7 @@ impl Observers {
             .map(|r| (r.id, r.range.clone(), Arc::clone(&r.observer)))
             .collect();
         for (id, range, observer) in observers {
-            let from = replace(history, &range, observer.as_ref())?;
+            let from = send_state(history, &range, observer.as_ref())?;
             let mut registrations = self.registrations.lock();
             if let Some(registration) = registrations.entries.iter_mut().find(|r| r.id == id) {
                 registration.from = from;
@@ -164,28 +168,36 @@ impl Observers {
         drop(dropped);
     }
 
-    pub(crate) fn observe(
+    pub(crate) fn register(
         self: &Arc<Self>,
         history: &dyn History,
         range: Range,
         observer: Arc<dyn Observer>,
     ) -> Result<ObserverRegistration, StoreError> {
-        let mut next = replace(history, &range, observer.as_ref())?;
+        let mut next = send_state(history, &range, observer.as_ref())?;
         // Later changes are replayed without the lock, so that writers are not blocked. Only the
         // last few are replayed under the lock.
-        while self.published() >= next {
-            next = replay(history, &range, observer.as_ref(), next, self.published())?;
+        while self.published_revision() >= next {
+            next = replay_page(
+                history,
+                &range,
+                observer.as_ref(),
+                next,
+                self.published_revision(),
+            )?;
         }
         let mut registrations = self.registrations.lock();
         if registrations.closed {
             return Err(StoreError::Closed);
         }
         loop {
-            let upto = self.published().max(registrations.readable);
+            let upto = self
+                .published_revision()
+                .max(registrations.readable_revision);
             if upto < next {
                 break;
             }
-            next = replay(history, &range, observer.as_ref(), next, upto)?;
+            next = replay_page(history, &range, observer.as_ref(), next, upto)?;
         }
         registrations.next_id += 1;
         let id = registrations.next_id;
@@ -213,31 +225,31 @@ impl Registration {
             return;
         }
         if count == changes.len() {
-            self.observer.applied(changes);
+            self.observer.apply_changes(changes);
         } else {
             let matching: Vec<Arc<Change>> =
                 changes.iter().filter(matches).map(Arc::clone).collect();
-            self.observer.applied(&matching);
+            self.observer.apply_changes(&matching);
         }
     }
 }
 
 /// Gives the whole state to an observer, and returns the revision of the next change.
-fn replace(
+fn send_state(
     history: &dyn History,
     range: &Range,
     observer: &dyn Observer,
 ) -> Result<Revision, StoreError> {
     let mut next = Revision::ZERO;
     history.scan(range, &mut |parts, revision| {
-        observer.replace(parts, revision);
+        observer.replace_state(parts, revision);
         next = revision.next();
     })?;
     Ok(next)
 }
 
 /// Gives one page of the history to an observer, and returns the revision of the next change.
-fn replay(
+fn replay_page(
     history: &dyn History,
     range: &Range,
     observer: &dyn Observer,
@@ -246,7 +258,7 @@ fn replay(
 ) -> Result<Revision, StoreError> {
     let page = history.changes(range, from, to, HISTORY_PAGE_ROWS_MAX)?;
     if !page.changes.is_empty() {
-        observer.applied(&page.changes);
+        observer.apply_changes(&page.changes);
     }
     Ok(page.next)
 }

@@ -35,7 +35,7 @@ pub(crate) trait SimulatedHost: Send + Sync + 'static {
     fn random(&self, range: RangeInclusive<u64>) -> u64;
 
     /// Registers a task, so that it is aborted when the machine crashes.
-    fn spawned(&self, task: AbortHandle);
+    fn register_task(&self, task: AbortHandle);
 
     /// Scales a byte limit down to the low traffic of a simulation.
     fn byte_limit(&self, limit: u64) -> u64;
@@ -70,7 +70,7 @@ pub(crate) fn spawn_on_host<T: Send + 'static>(
     task: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
     let handle = tokio::spawn(run_on_host(Arc::clone(host), task));
-    host.spawned(handle.abort_handle());
+    host.register_task(handle.abort_handle());
     handle
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn spawn_on<T: Send + 'static>(
 }
 
 /// Returns the effective byte limit: scaled down on a simulated machine, otherwise unchanged.
-pub(crate) fn byte_limit(limit: u64) -> u64 {
+pub(crate) fn scaled_byte_limit(limit: u64) -> u64 {
     match simulated_host() {
         Some(host) => host.byte_limit(limit),
         None => limit,

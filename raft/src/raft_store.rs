@@ -40,11 +40,11 @@ pub struct RaftStore {
     core: Arc<StoreCore>,
     log: RaftLog,
     node: NodeHandle,
-    writes: WriteQueue,
-    reads: ReadIndexer,
+    write_queue: WriteQueue,
+    read_indexer: ReadIndexer,
     leadership: watch::Receiver<Leadership>,
     stop: CancellationToken,
-    thread: Mutex<Option<RuntimeThread>>,
+    raft_thread: Mutex<Option<RuntimeThread>>,
     /// Locked until the store is dropped.
     _data_dir: DataDir,
 }
@@ -76,7 +76,7 @@ impl RaftStore {
         open_database: impl FnOnce(&Path, bool) -> Result<Db, DbError> + Send + 'static,
         connector: Box<dyn PeerConnector>,
     ) -> Result<RaftStore, OpenError> {
-        config.check()?;
+        config.validate()?;
         // This does file I/O for many milliseconds, so it runs on a blocking thread.
         let opened = spawn_blocking(move || OpenedFiles::open(config, open_database)).await?;
         opened.start(connector).await
@@ -126,7 +126,7 @@ impl RaftStore {
     /// Waits until this member needs a restart because its disk has failed or is full, and returns
     /// the reason. A member that was removed from the cluster keeps running instead, and fails
     /// requests with that reason.
-    pub async fn failed(&self) -> String {
+    pub async fn wait_for_failure(&self) -> String {
         self.core.health.failed().await;
         match self.core.health.failure() {
             Some(REMOVED_MEMBER_MESSAGE) => std::future::pending().await,
@@ -167,7 +167,7 @@ impl OpenedFiles {
     ) -> Result<OpenedFiles, OpenError> {
         let cluster = config.cluster.as_deref();
         let data_dir = DataDir::open(&config.data_dir, cluster, &config.bootstrap)?;
-        let path = data_dir.database();
+        let path = data_dir.database_path();
         let corrupt = |error: io::Error| database_error(&path, error.to_string());
         let db = open_database(&path, !data_dir.is_ready())
             .map_err(|error| database_error(&path, error.to_string()))?;
@@ -197,7 +197,7 @@ impl OpenedFiles {
         let (reads, read_requests) = ReadIndexer::new(Arc::clone(&core));
         let stop = CancellationToken::new();
         let machine = StateMachine::new(Arc::clone(&core), log.clone(), applied);
-        let (published, mut leadership) = watch::channel(Leadership::default());
+        let (leadership_sender, mut leadership) = watch::channel(Leadership::default());
         let interval = config.compaction_interval;
         let node = RaftNode {
             core: Arc::clone(&core),
@@ -205,26 +205,26 @@ impl OpenedFiles {
             member: config.member,
             bootstrap: config.bootstrap,
             heartbeat: config.heartbeat,
-            writes: queued_writes,
-            reads: read_requests,
+            write_queue: queued_writes,
+            read_requests,
             maintenance: Maintenance::new(Arc::clone(&core), log.clone(), interval),
-            leadership: published,
+            leadership: leadership_sender,
             stop: stop.clone(),
         };
-        let (started, starting) = oneshot::channel();
+        let (started, start_result) = oneshot::channel();
         let thread = node
             .spawn(connector, machine, started)
             .map_err(|error| start_error(&error))?;
         // Stops the thread if the caller drops this future.
         let guard = stop.clone().drop_guard();
-        let started = starting.await;
+        let started = start_result.await;
         let started = started.unwrap_or_else(|_| Err(start_error(&"the Raft thread has ended")));
         let node = match started {
             Ok(node) => node,
             Err(error) => {
                 // The thread holds the database open until it exits, and the caller may retry
                 // immediately.
-                thread.ended().await;
+                thread.join_async().await;
                 return Err(error);
             }
         };
@@ -235,12 +235,12 @@ impl OpenedFiles {
             Err(error) => {
                 stop.cancel();
                 drop(node);
-                thread.ended().await;
+                thread.join_async().await;
                 return Err(error);
             }
         };
         // A sole voter leads when this returns. With others, the leadership may be lost before it is published.
-        while node.leader_client.raft.is_leader() && !leadership.borrow_and_update().leads {
+        while node.leader_client.raft.is_leader() && !leadership.borrow_and_update().is_leader {
             let changed = tokio::time::timeout(LEADER_RETRY_INTERVAL, leadership.changed()).await;
             if let Ok(Err(_)) = changed {
                 break;
@@ -251,11 +251,11 @@ impl OpenedFiles {
             core,
             log,
             node,
-            writes,
-            reads,
+            write_queue: writes,
+            read_indexer: reads,
             leadership,
             stop,
-            thread: Mutex::new(Some(thread)),
+            raft_thread: Mutex::new(Some(thread)),
             _data_dir: data_dir,
         })
     }
@@ -301,24 +301,24 @@ fn database_error(path: &Path, reason: String) -> OpenError {
 #[async_trait]
 impl Store for RaftStore {
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, StoreError> {
-        self.writes.write(txn).await
+        self.write_queue.write(txn).await
     }
 
     async fn read_index(&self) -> Result<Revision, StoreError> {
-        self.reads.read_index().await
+        self.read_indexer.read_index().await
     }
 
     fn applied_revision(&self) -> Revision {
-        self.core.observers.published()
+        self.core.observers.published_revision()
     }
 
     fn compacted_revision(&self) -> Revision {
-        self.core.state.compacted()
+        self.core.state.compacted_revision()
     }
 
     fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<KeyValue>, StoreError> {
         let record = match at {
-            None => self.core.state.current(key)?,
+            None => self.core.state.current_record(key)?,
             Some(at) => self.core.state.get_at(key, at)?,
         };
         Ok(transaction::key_value(key, record))
@@ -348,7 +348,7 @@ impl Store for RaftStore {
         observer: Arc<dyn Observer>,
     ) -> Result<ObserverRegistration, StoreError> {
         let history = &self.core.state;
-        self.core.observers.observe(history, range, observer)
+        self.core.observers.register(history, range, observer)
     }
 
     async fn compact(&self, to: Revision) -> Result<(), StoreError> {
@@ -364,7 +364,7 @@ impl Store for RaftStore {
         }
         let result = self
             .on_raft_thread(move |node| async move {
-                propose::command_to_leader(&node.leader_client, Command::Compact { to }).await
+                propose::propose_via_leader(&node.leader_client, Command::Compact { to }).await
             })
             .await??;
         debug_assert!(matches!(result, CommandResult::Compacted(compacted) if compacted >= to));
@@ -393,9 +393,9 @@ impl Store for RaftStore {
 
     async fn shutdown(&self) {
         self.stop.cancel();
-        let thread = self.thread.lock().take();
+        let thread = self.raft_thread.lock().take();
         if let Some(thread) = thread {
-            thread.ended().await;
+            thread.join_async().await;
         }
     }
 }
@@ -404,7 +404,7 @@ impl Drop for RaftStore {
     fn drop(&mut self) {
         self.stop.cancel();
         // An observer that owns the store may drop it on the Raft thread itself; `join` then returns at once.
-        if let Some(thread) = self.thread.lock().take() {
+        if let Some(thread) = self.raft_thread.lock().take() {
             thread.join();
         }
     }

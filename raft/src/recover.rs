@@ -23,9 +23,10 @@ use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::{RaftLeaderId, RaftVote};
 
 use crate::backup::REVISIONS_SKIPPED;
-use crate::backup::restore::{single_voter_membership, write};
+use crate::backup::restore::{single_voter_membership, write_batch};
 use crate::backup::save::{
-    StoppedStore, corrupt, last_log_id, open_database, read_applied, unapplied_entries,
+    StoppedStore, corrupt_database_error, last_log_id, open_database, read_applied,
+    unapplied_entries,
 };
 use crate::backup::staging;
 use crate::codec;
@@ -50,7 +51,7 @@ pub struct Recovery {
     dir: DataDir,
     db: Arc<Db>,
     applied: AppliedState,
-    last: LogId,
+    last_log_id: LogId,
     membership: openraft::Membership<u64, Member>,
 }
 
@@ -81,7 +82,7 @@ pub struct Recovered {
     /// Entries of the log that were not applied yet. They are applied at the next start.
     pub unapplied_entries_kept: u64,
     /// The new path of the old data directory.
-    pub kept: PathBuf,
+    pub old_data_dir: PathBuf,
 }
 
 impl Recovery {
@@ -91,7 +92,7 @@ impl Recovery {
     /// Fails if the directory holds no member, is in use, or is damaged.
     pub fn open(data_dir: &Path) -> Result<Recovery, OpenError> {
         let (dir, db) = StoppedStore::open(data_dir)?.into_parts();
-        let database = dir.database();
+        let database = dir.database_path();
         let applied = read_applied(&db, &database)?;
         let last = last_log_id(&db, &database)?.max(applied.last);
         let Some(last) = last else {
@@ -105,7 +106,7 @@ impl Recovery {
             dir,
             db,
             applied,
-            last,
+            last_log_id: last,
             membership,
         })
     }
@@ -127,7 +128,7 @@ impl Recovery {
 
     /// Entries of the log that are not applied yet.
     pub fn unapplied_entries(&self) -> u64 {
-        unapplied_entries(&self.applied, Some(self.last))
+        unapplied_entries(&self.applied, Some(self.last_log_id))
     }
 
     /// The cluster's members, as this one last knew them.
@@ -161,7 +162,7 @@ impl Recovery {
             let response = transport
                 .call(&target, PeerRequest::ReadIndex, PEER_TIMEOUT)
                 .await;
-            (member, verdict(response))
+            (member, quorum_status(response))
         }))
         .await
     }
@@ -173,17 +174,17 @@ impl Recovery {
     /// unchanged then.
     pub fn run(self, member: Member) -> Result<Recovered, OpenError> {
         let staged = staging::sibling_path(&self.path, ".recovering")?;
-        if let Some(leftover) = staging::clear(&staged)? {
+        if let Some(leftover) = staging::remove_or_move_aside(&staged)? {
             tracing::warn!(path = %leftover.display(), "an interrupted recovery has left this directory; it is not needed if this one succeeds");
         }
         let mut dir = DataDir::open(&staged, None, &Bootstrap::NewCluster)?;
-        let database = dir.database();
+        let database = dir.database_path();
         self.db
             .checkpoint(&database)
-            .map_err(|error| corrupt(&database, &error))?;
+            .map_err(|error| corrupt_database_error(&database, &error))?;
         fail::fail_point!("recover-after-copy");
         let owner = dir.owner().clone();
-        self.rewrite(&database, owner.node_id, member)?;
+        self.append_recovery_entries(&database, owner.node_id, member)?;
         fail::fail_point!("recover-before-ready");
         dir.set_ready()?;
         let recovered = Recovered {
@@ -192,7 +193,7 @@ impl Recovery {
             node_id: owner.node_id,
             revision: self.revision(),
             unapplied_entries_kept: self.unapplied_entries(),
-            kept: staging::sibling_path(&self.path, &format!(".before-{}", owner.cluster))?,
+            old_data_dir: staging::sibling_path(&self.path, &format!(".before-{}", owner.cluster))?,
         };
         // The database is closed before the exchange: closing writes files by path, which would hit
         // the new directory afterwards.
@@ -203,20 +204,25 @@ impl Recovery {
         fail::fail_point!("recover-before-exchange");
         staging::exchange(&staged, &path)?;
         fail::fail_point!("recover-after-exchange");
-        staging::rename(&staged, &recovered.kept)?;
+        staging::rename(&staged, &recovered.old_data_dir)?;
         Ok(recovered)
     }
 
     /// Adds the entries to the copy's log that make this member the only one.
-    fn rewrite(&self, database: &Path, node_id: u64, member: Member) -> Result<(), OpenError> {
+    fn append_recovery_entries(
+        &self,
+        database: &Path,
+        node_id: u64,
+        member: Member,
+    ) -> Result<(), OpenError> {
         let db = open_database(database, false)?;
         let vote: Option<Vote> = db
             .get_meta(keys::META_VOTE)
-            .map_err(|error| corrupt(database, &error))?;
+            .map_err(|error| corrupt_database_error(database, &error))?;
         let vote_term = vote.map_or(0, |vote| vote.leader_id.term);
         // As if this member had been elected once more, and had crashed after it logged the change.
         let leader = LeaderId {
-            term: vote_term.max(self.last.leader_id.term) + 1,
+            term: vote_term.max(self.last_log_id.leader_id.term) + 1,
             voted_for: node_id,
         };
         // `true`: the vote is committed, as after a won election.
@@ -229,7 +235,7 @@ impl Recovery {
             EntryPayload::Normal(Arc::new(advance)),
         ];
         let mut batch = db.batch();
-        for (index, payload) in (self.last.index + 1..).zip(payloads) {
+        for (index, payload) in (self.last_log_id.index + 1..).zip(payloads) {
             let entry = Entry {
                 log_id: LogId::new(leader.to_committed(), index),
                 payload,
@@ -238,9 +244,9 @@ impl Recovery {
         }
         batch.put(ColumnFamily::Meta, keys::META_VOTE, codec::encode(&vote));
         fail::fail_point!("recover-before-write");
-        write(&db, batch, database)?;
+        write_batch(&db, batch, database)?;
         db.sync_blocking()
-            .map_err(|error| corrupt(database, &error))
+            .map_err(|error| corrupt_database_error(database, &error))
     }
 }
 
@@ -255,17 +261,19 @@ fn newest_membership(
     let mut rows = db.rows(ColumnFamily::Log, None);
     rows.seek(keys::log(applied.last.map_or(0, |last| last.index + 1)));
     while let Some(value) = rows.value() {
-        let entry: Entry = codec::decode(value).map_err(|error| corrupt(path, &error))?;
+        let entry: Entry =
+            codec::decode(value).map_err(|error| corrupt_database_error(path, &error))?;
         if let EntryPayload::Membership(newer) = entry.payload {
             membership = newer;
         }
         rows.next();
     }
-    rows.status().map_err(|error| corrupt(path, &error))?;
+    rows.status()
+        .map_err(|error| corrupt_database_error(path, &error))?;
     Ok(membership)
 }
 
-fn verdict(response: Result<PeerResponse, PeerCallError>) -> PeerQuorumStatus {
+fn quorum_status(response: Result<PeerResponse, PeerCallError>) -> PeerQuorumStatus {
     match response {
         Ok(PeerResponse::ReadIndex(_)) => PeerQuorumStatus::HasQuorum,
         Ok(PeerResponse::NotMember) => PeerQuorumStatus::Removed,

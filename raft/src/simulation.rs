@@ -54,7 +54,7 @@ pub struct Simulation {
     rng: Mutex<SmallRng>,
     listener: Mutex<EventListener>,
     network: SimulatedNetwork,
-    began: Instant,
+    started_at: Instant,
     directory: PathBuf,
 }
 
@@ -70,13 +70,13 @@ impl Simulation {
             rng: Mutex::new(SmallRng::seed_from_u64(seed)),
             listener: Mutex::new(Box::new(listener)),
             network: SimulatedNetwork::default(),
-            began: Instant::now(),
+            started_at: Instant::now(),
             directory: directory.into(),
         })
     }
 
     /// A new machine with an empty disk. Its name is also its address.
-    pub fn machine(self: &Arc<Self>, name: &str) -> Arc<SimulatedMachine> {
+    pub fn add_machine(self: &Arc<Self>, name: &str) -> Arc<SimulatedMachine> {
         Arc::new(SimulatedMachine {
             simulation: Arc::clone(self),
             name: name.to_owned(),
@@ -94,7 +94,7 @@ impl Simulation {
 
     /// The simulated time since the start.
     pub fn elapsed(&self) -> Duration {
-        self.began.elapsed()
+        self.started_at.elapsed()
     }
 
     fn random(&self, range: RangeInclusive<u64>) -> u64 {
@@ -116,9 +116,9 @@ impl Simulation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crash {
     /// The process is killed. Unsynced writes survive in the operating system.
-    Process,
+    ProcessKill,
     /// The power fails. Only a prefix of the unsynced writes survives.
-    Power,
+    PowerLoss,
 }
 
 /// A simulated machine.
@@ -191,7 +191,7 @@ impl SimulatedMachine {
 
     /// Runs a future with the machine's clock and randomness. A crash of the machine does not abort
     /// it.
-    pub async fn visit<T>(self: &Arc<Self>, future: impl Future<Output = T>) -> T {
+    pub async fn run_unabortable<T>(self: &Arc<Self>, future: impl Future<Output = T>) -> T {
         platform::run_on_host(self.host(), future).await
     }
 
@@ -232,7 +232,7 @@ impl SimulatedHost for SimulatedMachine {
         self.simulation.random(range)
     }
 
-    fn spawned(&self, task: AbortHandle) {
+    fn register_task(&self, task: AbortHandle) {
         let mut running = self.tasks.lock();
         if running.tasks.len() >= running.sweep_at {
             running.tasks.retain(|task| !task.is_finished());

@@ -29,7 +29,7 @@ pub(crate) use install::ReceivedSnapshot;
 pub(crate) use outgoing::OutgoingSnapshot;
 
 use crate::datadir;
-use crate::limits::SNAPSHOT_INSTALL_MAX;
+use crate::limits::SNAPSHOT_INSTALL_TIME_MAX;
 use crate::platform;
 use crate::storage::Db;
 
@@ -62,14 +62,14 @@ pub(crate) struct SnapshotTransfers {
 struct OutgoingTransfers {
     count: usize,
     /// When the last successful transfer ended.
-    completed: Option<Instant>,
+    last_completed_at: Option<Instant>,
 }
 
 impl OutgoingTransfers {
     fn need_log(&self, now: Instant) -> bool {
         let installing =
-            |completed| now.saturating_duration_since(completed) < SNAPSHOT_INSTALL_MAX;
-        self.count > 0 || self.completed.is_some_and(installing)
+            |completed| now.saturating_duration_since(completed) < SNAPSHOT_INSTALL_TIME_MAX;
+        self.count > 0 || self.last_completed_at.is_some_and(installing)
     }
 }
 
@@ -84,7 +84,7 @@ impl SnapshotTransfers {
 
     /// Whether another member is receiving or installing a snapshot, and so needs the entries
     /// logged meanwhile.
-    pub(crate) fn needs_log(&self) -> bool {
+    pub(crate) fn receiver_needs_log(&self) -> bool {
         self.outgoing.lock().need_log(Instant::now())
     }
 
@@ -117,7 +117,7 @@ impl Drop for TransferGuard {
         let mut transfers = self.transfers.lock();
         transfers.count -= 1;
         if self.complete {
-            transfers.completed = Some(Instant::now());
+            transfers.last_completed_at = Some(Instant::now());
         }
     }
 }

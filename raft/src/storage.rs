@@ -56,7 +56,7 @@ impl Db {
     }
 
     fn activate(engine: ActiveEngine) -> Db {
-        engine.activated();
+        engine.on_activated();
         Db::new(engine)
     }
 
@@ -145,7 +145,7 @@ impl Db {
         other.set_removed_on_close(false);
         self.set_removed_on_close(true);
         let old = std::mem::replace(&mut *self.engine.write(), other.engine.into_inner());
-        self.pin().0.activated();
+        self.pin().0.on_activated();
         // Closing the old database takes time, so it happens outside the lock.
         drop(old);
     }

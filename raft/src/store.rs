@@ -86,7 +86,7 @@ pub trait Store: Send + Sync + 'static {
     /// [`StoreError::FutureRevision`] if the revision has not been applied.
     async fn compact(&self, to: Revision) -> Result<(), StoreError>;
 
-    /// Watches the leadership. Leader-only tasks run while [`Leadership::leads`] is true.
+    /// Watches the leadership. Leader-only tasks run while [`Leadership::is_leader`] is true.
     fn leadership(&self) -> watch::Receiver<Leadership>;
 
     /// The store's metrics.

@@ -23,7 +23,7 @@ pub(crate) struct Effect {
 
 impl Effect {
     /// The change as observers see it.
-    pub(crate) fn change(&self, revision: Revision) -> Change {
+    pub(crate) fn to_change(&self, revision: Revision) -> Change {
         let create_revision = self
             .new
             .as_ref()
@@ -155,7 +155,7 @@ mod tests {
         }
     }
 
-    fn one_key(expires_at_ms: u64) -> MapView {
+    fn state_with_one_key(expires_at_ms: u64) -> MapView {
         let record = Record {
             create_revision: Revision(3),
             mod_revision: Revision(5),
@@ -165,7 +165,7 @@ mod tests {
         MapView(BTreeMap::from([(key("a"), record)]))
     }
 
-    fn check(
+    fn evaluate_at_revision_7(
         view: &mut MapView,
         preconditions: Vec<Precondition>,
         ops: Vec<Op>,
@@ -176,8 +176,8 @@ mod tests {
 
     #[test]
     fn a_put_takes_the_next_revision_and_keeps_the_create_revision() {
-        let (outcome, effects) = check(
-            &mut one_key(0),
+        let (outcome, effects) = evaluate_at_revision_7(
+            &mut state_with_one_key(0),
             vec![Precondition::ModRevision {
                 key: key("a"),
                 revision: Revision(5),
@@ -200,15 +200,15 @@ mod tests {
             Revision(8)
         );
         assert_eq!(
-            effects[0].change(Revision(8)).previous.unwrap().value,
+            effects[0].to_change(Revision(8)).previous.unwrap().value,
             "old"
         );
     }
 
     #[test]
     fn the_first_failed_precondition_is_reported() {
-        let (outcome, effects) = check(
-            &mut one_key(0),
+        let (outcome, effects) = evaluate_at_revision_7(
+            &mut state_with_one_key(0),
             vec![
                 Precondition::Exists { key: key("a") },
                 Precondition::Absent { key: key("a") },
@@ -234,9 +234,11 @@ mod tests {
             key: key(name),
             revision: Revision::ZERO,
         };
-        let (outcome, _) = check(&mut one_key(0), vec![absent("b")], vec![]);
+        let (outcome, _) =
+            evaluate_at_revision_7(&mut state_with_one_key(0), vec![absent("b")], vec![]);
         assert!(matches!(outcome, TxnOutcome::Committed { .. }));
-        let (outcome, _) = check(&mut one_key(0), vec![absent("a")], vec![]);
+        let (outcome, _) =
+            evaluate_at_revision_7(&mut state_with_one_key(0), vec![absent("a")], vec![]);
         assert!(matches!(
             outcome,
             TxnOutcome::PreconditionFailed { index: 0, .. }
@@ -245,7 +247,11 @@ mod tests {
 
     #[test]
     fn deleting_an_absent_key_takes_no_revision() {
-        let (outcome, effects) = check(&mut one_key(0), vec![], vec![Op::Delete { key: key("b") }]);
+        let (outcome, effects) = evaluate_at_revision_7(
+            &mut state_with_one_key(0),
+            vec![],
+            vec![Op::Delete { key: key("b") }],
+        );
         assert!(effects.is_empty());
         let revision = Revision(7);
         assert_eq!(outcome, TxnOutcome::Committed { revision });
@@ -254,16 +260,24 @@ mod tests {
     #[test]
     fn only_keys_past_their_deadline_expire() {
         assert!(
-            expire(&mut one_key(1000), &key("a"), 1000)
+            expire(&mut state_with_one_key(1000), &key("a"), 1000)
                 .unwrap()
                 .is_some()
         );
         assert!(
-            expire(&mut one_key(1001), &key("a"), 1000)
+            expire(&mut state_with_one_key(1001), &key("a"), 1000)
                 .unwrap()
                 .is_none()
         );
-        assert!(expire(&mut one_key(0), &key("a"), 1000).unwrap().is_none());
-        assert!(expire(&mut one_key(1), &key("b"), 1000).unwrap().is_none());
+        assert!(
+            expire(&mut state_with_one_key(0), &key("a"), 1000)
+                .unwrap()
+                .is_none()
+        );
+        assert!(
+            expire(&mut state_with_one_key(1), &key("b"), 1000)
+                .unwrap()
+                .is_none()
+        );
     }
 }

@@ -20,12 +20,12 @@ use kontiki_raft::{
 };
 
 /// Environment variables of a child process: its task, its directory, and the fail point at which it is killed.
-const TASK: &str = "KONTIKI_BACKUP_TEST_TASK";
-const DIRECTORY: &str = "KONTIKI_BACKUP_TEST_DIRECTORY";
-const POINT: &str = "KONTIKI_BACKUP_TEST_POINT";
-const CHILD: &str = "child_that_is_killed";
+const TASK_ENV: &str = "KONTIKI_BACKUP_TEST_TASK";
+const DIRECTORY_ENV: &str = "KONTIKI_BACKUP_TEST_DIRECTORY";
+const FAIL_POINT_ENV: &str = "KONTIKI_BACKUP_TEST_POINT";
+const CHILD_TEST_NAME: &str = "child_that_is_killed";
 /// How long a key may take to expire.
-const EXPIRY_MAX: Duration = Duration::from_secs(10);
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn member(name: &str) -> Member {
     Member {
@@ -91,13 +91,13 @@ async fn store_with_history(path: &Path) -> RaftStore {
     store
 }
 
-fn all(store: &RaftStore) -> Vec<KeyValue> {
+fn all_kvs(store: &RaftStore) -> Vec<KeyValue> {
     store.range(Range::all(), None, 0).unwrap().kvs
 }
 
 /// The keys without a short time to live.
-fn long_lived(store: &RaftStore) -> Vec<KeyValue> {
-    let mut kvs = all(store);
+fn long_lived_kvs(store: &RaftStore) -> Vec<KeyValue> {
+    let mut kvs = all_kvs(store);
     kvs.retain(|kv| kv.key != "/ttl/short");
     kvs
 }
@@ -153,7 +153,7 @@ async fn check_next_change(store: &RaftStore) {
 }
 
 async fn check_expiry(store: &RaftStore) {
-    let deadline = tokio::time::Instant::now() + EXPIRY_MAX;
+    let deadline = tokio::time::Instant::now() + EXPIRY_TIMEOUT;
     while store.get(b"/ttl/short", None).unwrap().is_some() {
         assert!(
             tokio::time::Instant::now() < deadline,
@@ -170,7 +170,7 @@ async fn a_restored_store_has_all_keys_and_skips_revisions() {
     let (old, new) = (directory.path().join("old"), directory.path().join("new"));
     let store = store_with_history(&old).await;
     let (bytes, summary) = back_up(&store);
-    let kvs = long_lived(&store);
+    let kvs = long_lived_kvs(&store);
     let cluster = store.cluster_id().to_owned();
     assert_eq!(summary.records, kvs.len() as u64 + 1);
     assert_eq!(summary.header.cluster, cluster);
@@ -189,16 +189,16 @@ async fn a_restored_store_has_all_keys_and_skips_revisions() {
     let store = open(&new, Bootstrap::Never).await;
     assert_eq!(store.cluster_id(), restored.cluster);
     assert!(store.applied_revision() >= restored.revision);
-    assert_eq!(long_lived(&store), kvs);
+    assert_eq!(long_lived_kvs(&store), kvs);
     check_compacted(&store, summary.header.revision).await;
     check_next_change(&store).await;
     check_expiry(&store).await;
-    let before = all(&store);
+    let before = all_kvs(&store);
     store.shutdown().await;
     drop(store);
     // The next start is an ordinary one.
     let store = open(&new, Bootstrap::Never).await;
-    assert_eq!(all(&store), before);
+    assert_eq!(all_kvs(&store), before);
     assert_eq!(store.members().await.unwrap().len(), 1);
 }
 
@@ -233,7 +233,7 @@ async fn backups_during_writes_are_consistent() {
             let runtime = tokio::runtime::Runtime::new().unwrap();
             runtime.block_on(async {
                 let copy = open(&copy.path().join("store"), Bootstrap::Never).await;
-                let kvs = all(&copy);
+                let kvs = all_kvs(&copy);
                 assert_eq!(kvs[0].value, kvs[1].value);
                 assert_eq!(kvs[0].mod_revision, summary.header.revision);
                 copy.shutdown().await;
@@ -257,7 +257,7 @@ async fn restore_needs_an_empty_directory() {
         matches!(error, RestoreError::Directory(OpenError::InUse { .. })),
         "{error}"
     );
-    let kvs = all(&store);
+    let kvs = all_kvs(&store);
     store.shutdown().await;
     drop(store);
     let error = restore(reader(), &path, member("b")).unwrap_err();
@@ -272,13 +272,13 @@ async fn restore_needs_an_empty_directory() {
     );
     // A damaged backup leaves no files.
     let new = directory.path().join("new");
-    let cut = BackupReader::open(&bytes[..bytes.len() - 1]).unwrap();
-    let error = restore(cut, &new, member("b")).unwrap_err();
+    let truncated = BackupReader::open(&bytes[..bytes.len() - 1]).unwrap();
+    let error = restore(truncated, &new, member("b")).unwrap_err();
     assert!(matches!(error, RestoreError::Backup(_)), "{error}");
     assert!(!new.exists() && !directory.path().join("new.restoring").exists());
 
     let store = open(&path, Bootstrap::Never).await;
-    assert_eq!(all(&store).len(), kvs.len());
+    assert_eq!(all_kvs(&store).len(), kvs.len());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -316,7 +316,7 @@ async fn a_recovered_member_is_a_new_cluster_with_all_keys() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
     let store = store_with_history(&path).await;
-    let (kvs, revision) = (long_lived(&store), store.applied_revision());
+    let (kvs, revision) = (long_lived_kvs(&store), store.applied_revision());
     let (cluster, node_id) = (store.cluster_id().to_owned(), store.node_id());
     assert!(matches!(
         Recovery::open(&path),
@@ -342,7 +342,7 @@ async fn a_recovered_member_is_a_new_cluster_with_all_keys() {
 
     let store = open(&path, Bootstrap::Never).await;
     assert_eq!(store.cluster_id(), recovered.cluster);
-    assert_eq!(long_lived(&store), kvs);
+    assert_eq!(long_lived_kvs(&store), kvs);
     check_compacted(&store, revision).await;
     check_next_change(&store).await;
     check_expiry(&store).await;
@@ -352,10 +352,13 @@ async fn a_recovered_member_is_a_new_cluster_with_all_keys() {
     drop(store);
     // The data directory from before is kept, and can still be opened.
     assert_eq!(
-        directory_owner(&recovered.kept).unwrap().unwrap().cluster,
+        directory_owner(&recovered.old_data_dir)
+            .unwrap()
+            .unwrap()
+            .cluster,
         cluster
     );
-    let store = open(&recovered.kept, Bootstrap::Never).await;
+    let store = open(&recovered.old_data_dir, Bootstrap::Never).await;
     assert_eq!(
         (store.cluster_id(), store.node_id()),
         (cluster.as_str(), node_id)
@@ -366,11 +369,11 @@ async fn a_recovered_member_is_a_new_cluster_with_all_keys() {
 /// The body of a child process, which other tests start and kill at a fail point.
 #[test]
 fn child_that_is_killed() {
-    let Ok(task) = std::env::var(TASK) else {
+    let Ok(task) = std::env::var(TASK_ENV) else {
         return;
     };
-    let directory = std::path::PathBuf::from(std::env::var(DIRECTORY).unwrap());
-    let point = std::env::var(POINT).unwrap();
+    let directory = std::path::PathBuf::from(std::env::var(DIRECTORY_ENV).unwrap());
+    let point = std::env::var(FAIL_POINT_ENV).unwrap();
     fail_point::kill_at(&point, 1);
     let store = directory.join("store");
     match task.as_str() {
@@ -387,10 +390,15 @@ fn child_that_is_killed() {
 
 fn run_until_killed(task: &str, directory: &Path, point: &str) {
     let status = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", CHILD, "--nocapture", "--test-threads=1"])
-        .env(TASK, task)
-        .env(DIRECTORY, directory)
-        .env(POINT, point)
+        .args([
+            "--exact",
+            CHILD_TEST_NAME,
+            "--nocapture",
+            "--test-threads=1",
+        ])
+        .env(TASK_ENV, task)
+        .env(DIRECTORY_ENV, directory)
+        .env(FAIL_POINT_ENV, point)
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .status()
@@ -404,11 +412,11 @@ fn run_until_killed(task: &str, directory: &Path, point: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_restore_leaves_nothing_or_everything() {
+async fn a_killed_restore_leaves_no_data_directory_or_a_complete_one() {
     let source = tempfile::tempdir().unwrap();
     let store = store_with_history(source.path()).await;
     let (bytes, summary) = back_up(&store);
-    let kvs = long_lived(&store);
+    let kvs = long_lived_kvs(&store);
     drop(store);
     for (point, done) in [
         ("marker-before-rename", false),
@@ -432,7 +440,7 @@ async fn a_killed_restore_leaves_nothing_or_everything() {
         let store = open(&path, Bootstrap::Never).await;
         let begin = summary.header.revision.0 + REVISIONS_SKIPPED;
         assert!(store.applied_revision().0 >= begin, "{point}");
-        assert_eq!(long_lived(&store), kvs, "{point}");
+        assert_eq!(long_lived_kvs(&store), kvs, "{point}");
         assert!(!directory.path().join("store.restoring").exists());
     }
 }
@@ -450,7 +458,7 @@ async fn a_killed_recovery_leaves_the_old_member_or_the_new_one() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("store");
         let store = store_with_history(&path).await;
-        let (kvs, revision) = (all(&store), store.applied_revision());
+        let (kvs, revision) = (all_kvs(&store), store.applied_revision());
         let cluster = store.cluster_id().to_owned();
         store.shutdown().await;
         drop(store);
@@ -458,7 +466,7 @@ async fn a_killed_recovery_leaves_the_old_member_or_the_new_one() {
         let owner = directory_owner(&path).unwrap().unwrap();
         assert_eq!(owner.cluster != cluster, done, "{point}");
         let store = open(&path, Bootstrap::Never).await;
-        assert!(all(&store).len() >= kvs.len() - 1, "{point}");
+        assert!(all_kvs(&store).len() >= kvs.len() - 1, "{point}");
         let skipped = store.applied_revision().0 >= revision.0 + REVISIONS_SKIPPED;
         assert_eq!(skipped, done, "{point}");
         store.shutdown().await;
@@ -475,6 +483,6 @@ async fn a_killed_recovery_leaves_the_old_member_or_the_new_one() {
             .count();
         assert_eq!(left, usize::from(complete), "{point}");
         let store = open(&path, Bootstrap::Never).await;
-        assert!(all(&store).len() >= kvs.len() - 1, "{point}");
+        assert!(all_kvs(&store).len() >= kvs.len() - 1, "{point}");
     }
 }

@@ -21,17 +21,17 @@ use kontiki_raft::{
 };
 
 /// The environment variable with the data directory of a child.
-const DIRECTORY: &str = "KONTIKI_CRASH_DIRECTORY";
+const DIRECTORY_ENV: &str = "KONTIKI_CRASH_DIRECTORY";
 /// The fail point at which the child is killed, and the number of the hit.
-const POINT: &str = "KONTIKI_CRASH_POINT";
-const HIT: &str = "KONTIKI_CRASH_HIT";
+const FAIL_POINT_ENV: &str = "KONTIKI_CRASH_POINT";
+const FAIL_POINT_HIT_ENV: &str = "KONTIKI_CRASH_HIT";
 /// The size of the values.
-const VALUE_BYTES: &str = "KONTIKI_CRASH_VALUE_BYTES";
+const VALUE_BYTES_ENV: &str = "KONTIKI_CRASH_VALUE_BYTES";
 /// The test that a child runs.
-const CHILD: &str = "child_that_writes_until_it_is_killed";
+const CHILD_TEST_NAME: &str = "child_that_writes_until_it_is_killed";
 const WRITERS: u64 = 8;
 /// How long a child may take to die.
-const CHILD_MAX: Duration = Duration::from_secs(60);
+const CHILD_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn config(path: &Path) -> StoreConfig {
     StoreConfig::new(path, "crash")
@@ -56,12 +56,12 @@ fn put(key: String, value: Bytes) -> Op {
 /// The body of a child process, which other tests start and kill.
 #[test]
 fn child_that_writes_until_it_is_killed() {
-    let Ok(directory) = std::env::var(DIRECTORY) else {
+    let Ok(directory) = std::env::var(DIRECTORY_ENV) else {
         return;
     };
-    let value_bytes: usize = std::env::var(VALUE_BYTES).unwrap().parse().unwrap();
-    if let Ok(point) = std::env::var(POINT) {
-        let hit: u64 = std::env::var(HIT).unwrap().parse().unwrap();
+    let value_bytes: usize = std::env::var(VALUE_BYTES_ENV).unwrap().parse().unwrap();
+    if let Ok(point) = std::env::var(FAIL_POINT_ENV) {
+        let hit: u64 = std::env::var(FAIL_POINT_HIT_ENV).unwrap().parse().unwrap();
         fail_point::kill_at(&point, hit);
     }
     runtime().block_on(async {
@@ -131,7 +131,7 @@ fn print_line(line: &str) {
 
 enum KillTime {
     /// At the nth hit of a fail point.
-    At(&'static str, u64),
+    AtFailPoint(&'static str, u64),
     /// A time after the first transaction has begun.
     After(Duration),
 }
@@ -161,16 +161,23 @@ impl ChildOutput {
     }
 
     /// Runs a child until it is killed.
-    fn child(&mut self, path: &Path, kill_time: &KillTime, value_bytes: usize) {
+    fn run_child(&mut self, path: &Path, kill_time: &KillTime, value_bytes: usize) {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
-            .args(["--exact", CHILD, "--nocapture", "--test-threads=1"])
-            .env(DIRECTORY, path)
-            .env(VALUE_BYTES, value_bytes.to_string())
+            .args([
+                "--exact",
+                CHILD_TEST_NAME,
+                "--nocapture",
+                "--test-threads=1",
+            ])
+            .env(DIRECTORY_ENV, path)
+            .env(VALUE_BYTES_ENV, value_bytes.to_string())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
-        if let KillTime::At(point, hit) = kill_time {
-            command.env(POINT, point).env(HIT, hit.to_string());
+        if let KillTime::AtFailPoint(point, hit) = kill_time {
+            command
+                .env(FAIL_POINT_ENV, point)
+                .env(FAIL_POINT_HIT_ENV, hit.to_string());
         }
         let mut child = command.spawn().unwrap();
         let stdout = BufReader::new(child.stdout.take().unwrap());
@@ -180,7 +187,7 @@ impl ChildOutput {
                 sender.send(line).unwrap();
             }
         });
-        let mut deadline = Instant::now() + CHILD_MAX;
+        let mut deadline = Instant::now() + CHILD_TIMEOUT;
         let mut waiting_for_first = true;
         let mut overdue = false;
         loop {
@@ -197,9 +204,9 @@ impl ChildOutput {
                 }
                 Err(std::sync::mpsc::RecvTimeoutError::Disconnected) => break,
                 Err(std::sync::mpsc::RecvTimeoutError::Timeout) => {
-                    overdue = waiting_for_first || matches!(kill_time, KillTime::At(..));
+                    overdue = waiting_for_first || matches!(kill_time, KillTime::AtFailPoint(..));
                     child.kill().unwrap();
-                    deadline = Instant::now() + CHILD_MAX;
+                    deadline = Instant::now() + CHILD_TIMEOUT;
                 }
             }
         }
@@ -207,8 +214,11 @@ impl ChildOutput {
         let status = child.wait().unwrap();
         let signal = std::os::unix::process::ExitStatusExt::signal(&status);
         assert_eq!(signal, Some(9), "the child ended by itself: {status}");
-        if let KillTime::At(point, hit) = kill_time {
-            assert!(!overdue, "{point} was not hit {hit} times in {CHILD_MAX:?}");
+        if let KillTime::AtFailPoint(point, hit) = kill_time {
+            assert!(
+                !overdue,
+                "{point} was not hit {hit} times in {CHILD_TIMEOUT:?}"
+            );
         }
     }
 
@@ -300,7 +310,7 @@ fn killed_at_random_times() {
             .wrapping_add(1_442_695_040_888_963_407);
         let time = Duration::from_micros((seed >> 33) % 150_000);
         let value_bytes = if round % 3 == 2 { 50_000 } else { 100 };
-        output.child(&path, &KillTime::After(time), value_bytes);
+        output.run_child(&path, &KillTime::After(time), value_bytes);
         output.check(&path);
     }
     assert!(
@@ -327,7 +337,7 @@ fn killed_at_every_durable_write() {
         ("purge-before-write", 3, 200_000),
         ("log-before-sync", 200, 200_000),
     ] {
-        output.child(&path, &KillTime::At(point, hit), value_bytes);
+        output.run_child(&path, &KillTime::AtFailPoint(point, hit), value_bytes);
         output.check(&path);
     }
 }
@@ -347,7 +357,7 @@ fn killed_during_the_first_start() {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("data");
             let mut output = ChildOutput::default();
-            output.child(&path, &KillTime::At(point, hit), 100);
+            output.run_child(&path, &KillTime::AtFailPoint(point, hit), 100);
             output.check(&path);
         }
     }

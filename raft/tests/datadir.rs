@@ -27,7 +27,7 @@ fn config(path: &Path) -> StoreConfig {
 }
 
 /// Checks that a store does not open, and that its directory is not changed. Returns the error.
-async fn refused(config: StoreConfig) -> OpenError {
+async fn assert_open_refused(config: StoreConfig) -> OpenError {
     let path = config.data_dir.clone();
     let before = contents(&path);
     let error = RaftStore::open(config)
@@ -76,7 +76,7 @@ async fn files_are_readable_only_by_their_owner() {
 async fn directories_with_other_files_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("precious"), "data").unwrap();
-    let error = refused(config(directory.path())).await;
+    let error = assert_open_refused(config(directory.path())).await;
     assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
     assert!(error.to_string().contains("choose another"), "{error}");
 }
@@ -96,7 +96,7 @@ async fn a_damaged_marker_is_refused() {
         good.replace("kontiki", "kon-tiki"),
     ] {
         fs::write(&marker, &bad).unwrap();
-        let error = refused(config(directory.path())).await;
+        let error = assert_open_refused(config(directory.path())).await;
         assert!(
             matches!(error, OpenError::CorruptMarker { .. }),
             "{bad:?}: {error}"
@@ -116,7 +116,7 @@ async fn a_newer_format_is_refused() {
         .unwrap()
         .replace("format: 2", "format: 3");
     fs::write(&marker, newer).unwrap();
-    let error = refused(config(directory.path())).await;
+    let error = assert_open_refused(config(directory.path())).await;
     let OpenError::NewerFormat {
         found, supported, ..
     } = error
@@ -131,11 +131,11 @@ async fn another_clusters_directory_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     create_store(directory.path()).await;
     let other = StoreConfig::new(directory.path(), "yours");
-    let error = refused(other).await;
+    let error = assert_open_refused(other).await;
     assert!(matches!(error, OpenError::OtherCluster { .. }), "{error}");
-    let mut whatever = config(directory.path());
-    whatever.cluster = None;
-    let store = RaftStore::open(whatever).await.unwrap();
+    let mut any_cluster = config(directory.path());
+    any_cluster.cluster = None;
+    let store = RaftStore::open(any_cluster).await.unwrap();
     assert!(store.get(b"k0", None).unwrap().is_some());
 }
 
@@ -149,9 +149,9 @@ async fn a_joining_directory_cannot_create_a_cluster() {
         format!("{body}crc32: {crc:08x}\n"),
     )
     .unwrap();
-    let mut own = config(directory.path());
-    own.cluster = None;
-    let error = refused(own).await;
+    let mut new_cluster = config(directory.path());
+    new_cluster.cluster = None;
+    let error = assert_open_refused(new_cluster).await;
     assert!(matches!(error, OpenError::Joining { .. }), "{error}");
     assert!(error.to_string().contains("kontiki join"), "{error}");
 }
@@ -159,9 +159,9 @@ async fn a_joining_directory_cannot_create_a_cluster() {
 #[tokio::test]
 async fn an_empty_directory_is_refused_if_no_member_may_be_created() {
     let directory = tempfile::tempdir().unwrap();
-    let mut nothing = config(directory.path());
-    nothing.bootstrap = Bootstrap::Never;
-    let error = refused(nothing).await;
+    let mut no_bootstrap = config(directory.path());
+    no_bootstrap.bootstrap = Bootstrap::Never;
+    let error = assert_open_refused(no_bootstrap).await;
     assert!(matches!(error, OpenError::Empty { .. }), "{error}");
 }
 
@@ -197,14 +197,14 @@ async fn incomplete_and_damaged_databases_are_refused() {
         if name == "CURRENT" || name.starts_with("MANIFEST") {
             tried.push(name);
             fs::remove_file(path).unwrap();
-            let error = refused(config(directory.path())).await;
+            let error = assert_open_refused(config(directory.path())).await;
             assert!(
                 matches!(error, OpenError::CorruptDatabase { .. }),
                 "{name}: {error}"
             );
             restore();
             fs::write(path, vec![b'x'; 64]).unwrap();
-            let error = refused(config(directory.path())).await;
+            let error = assert_open_refused(config(directory.path())).await;
             assert!(
                 matches!(error, OpenError::CorruptDatabase { .. }),
                 "{name}: {error}"
@@ -222,7 +222,7 @@ async fn incomplete_and_damaged_databases_are_refused() {
                 *byte ^= 0x55;
             }
             fs::write(path, bytes).unwrap();
-            let error = refused(config(directory.path())).await;
+            let error = assert_open_refused(config(directory.path())).await;
             assert!(
                 matches!(error, OpenError::CorruptDatabase { .. }),
                 "{name}: {error}"

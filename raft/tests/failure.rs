@@ -10,14 +10,14 @@ use kontiki_raft::{
 };
 
 /// How long the store may take to drop its observers.
-const CLOSE_MAX: Duration = Duration::from_secs(20);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct NoObserver;
 
 impl Observer for NoObserver {
-    fn replace(&self, _parts: Vec<StatePart<'_>>, _revision: Revision) {}
+    fn replace_state(&self, _parts: Vec<StatePart<'_>>, _revision: Revision) {}
 
-    fn applied(&self, _changes: &[Arc<Change>]) {}
+    fn apply_changes(&self, _changes: &[Arc<Change>]) {}
 }
 
 fn put(key: &str) -> Txn {
@@ -49,7 +49,7 @@ async fn a_failed_log_write_stops_the_store() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(CLOSE_MAX, dropped).await.unwrap();
+    tokio::time::timeout(CLOSE_TIMEOUT, dropped).await.unwrap();
     let error = store.observe(Range::all(), observer).unwrap_err();
     assert!(matches!(error, StoreError::Closed), "{error}");
     fail::remove("log-write-fails");

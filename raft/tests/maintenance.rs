@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kontiki_raft::{Op, RaftStore, Revision, Store, StoreConfig, Txn};
 
-use histogram::totals;
+use histogram::count_and_sum;
 
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
@@ -28,7 +28,7 @@ async fn put(store: &RaftStore, key: &str, value: Bytes, ttl: Option<Duration>) 
 }
 
 /// Waits for a condition.
-async fn until(what: &str, holds: impl Fn() -> bool) {
+async fn wait_until(what: &str, holds: impl Fn() -> bool) {
     let begun = Instant::now();
     while !holds() {
         assert!(
@@ -48,7 +48,7 @@ async fn history_is_bounded_by_revisions() {
     for n in 0..350 {
         put(&store, "k", n.to_string().into(), None).await;
     }
-    until("a history of at most 100 revisions", || {
+    wait_until("a history of at most 100 revisions", || {
         store.compacted_revision() >= Revision(250)
     })
     .await;
@@ -68,7 +68,7 @@ async fn history_is_bounded_by_age() {
     for n in 0..5 {
         put(&store, "k", n.to_string().into(), None).await;
     }
-    until("a compaction", || store.compacted_revision() == Revision(5)).await;
+    wait_until("a compaction", || store.compacted_revision() == Revision(5)).await;
     assert!(
         begun.elapsed() >= Duration::from_secs(1),
         "{:?}",
@@ -88,7 +88,7 @@ async fn keys_expire_after_a_restart() {
     drop(store);
     tokio::time::sleep(Duration::from_millis(60)).await;
     let store = RaftStore::open(config).await.unwrap();
-    until("the expiry", || {
+    wait_until("the expiry", || {
         store.get(b"short", None).unwrap().is_none()
     })
     .await;
@@ -106,7 +106,7 @@ async fn the_log_is_purged_and_the_state_is_kept() {
         put(&store, &n.to_string(), value.clone(), None).await;
     }
     // 120 entries of 0.2 MB exceed the log size limit of a sole member.
-    until("a shorter log", || store.metrics().log_entries < 60).await;
+    wait_until("a shorter log", || store.metrics().log_entries < 60).await;
     store.shutdown().await;
     drop(store);
     let store = RaftStore::open(config).await.unwrap();
@@ -116,7 +116,7 @@ async fn the_log_is_purged_and_the_state_is_kept() {
     put(&store, "again", "x".into(), None).await;
     let metrics = store.metrics();
     assert_eq!((metrics.applied_revision, metrics.txns_total), (121, 1));
-    let (fsyncs, _) = totals(&metrics.fsync_seconds);
-    let (batches, _) = totals(&metrics.batch_txns);
+    let (fsyncs, _) = count_and_sum(&metrics.fsync_seconds);
+    let (batches, _) = count_and_sum(&metrics.batch_txns);
     assert!(fsyncs >= 1 && batches == 1, "{fsyncs} {batches}");
 }

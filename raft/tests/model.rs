@@ -19,7 +19,7 @@ type Contents = BTreeMap<Bytes, KeyValue>;
 enum Step {
     Txn(Txn),
     /// Concurrent transactions, which share entries.
-    Together(Vec<Txn>),
+    ConcurrentTxns(Vec<Txn>),
     Compact(u64),
     Restart,
 }
@@ -35,18 +35,18 @@ impl Model {
         let now = self.states.last().unwrap().clone();
         let current = Revision(self.states.len() as u64 - 1);
         for (index, condition) in txn.preconditions.iter().enumerate() {
-            let held = now.get(condition.key());
+            let stored = now.get(condition.key());
             let holds = match condition {
                 Precondition::ModRevision { revision, .. } => {
-                    held.map_or(0, |kv| kv.mod_revision.0) == revision.0
+                    stored.map_or(0, |kv| kv.mod_revision.0) == revision.0
                 }
-                Precondition::Exists { .. } => held.is_some(),
-                Precondition::Absent { .. } => held.is_none(),
+                Precondition::Exists { .. } => stored.is_some(),
+                Precondition::Absent { .. } => stored.is_none(),
             };
             if !holds {
                 return TxnOutcome::PreconditionFailed {
                     index,
-                    current: held.cloned(),
+                    current: stored.cloned(),
                     revision: current,
                 };
             }
@@ -126,11 +126,11 @@ impl Model {
                 let expected = changed.remove(&change.key).expect("each key changes once");
                 assert_eq!(change.value.as_ref(), expected.map(|kv| &kv.value));
                 assert_eq!(change.previous.as_ref(), before.get(&change.key));
-                let birth = expected
+                let create_revision = expected
                     .or(before.get(&change.key))
                     .unwrap()
                     .create_revision;
-                assert_eq!(change.create_revision, birth);
+                assert_eq!(change.create_revision, create_revision);
             }
         }
     }
@@ -194,7 +194,7 @@ fn txn() -> impl Strategy<Value = Txn> {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         12 => txn().prop_map(Step::Txn),
-        2 => prop::collection::vec(txn(), 2..6).prop_map(Step::Together),
+        2 => prop::collection::vec(txn(), 2..6).prop_map(Step::ConcurrentTxns),
         1 => (0..40u64).prop_map(Step::Compact),
         1 => Just(Step::Restart),
     ]
@@ -225,7 +225,7 @@ async fn run(steps: Vec<Step>, path: Option<&Path>) {
                     "{txn:?}"
                 );
             }
-            Step::Together(txns) => {
+            Step::ConcurrentTxns(txns) => {
                 // The futures are polled in order, so the transactions are queued in order.
                 let answers =
                     futures::future::join_all(txns.iter().cloned().map(|txn| store.txn(txn))).await;

@@ -38,14 +38,14 @@ const DISK_MIB: &str = "16384";
 const KUBECONFIG: &str = "/etc/kontiki/admin.kubeconfig";
 /// The time for a spec to clean up and report after its time limit, before its processes are
 /// killed.
-const GRACE: Duration = Duration::from_secs(60);
+const GRACE_PERIOD: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The options of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Upstream's test binary.
-    pub e2e: PathBuf,
+    pub e2e_binary: PathBuf,
     /// An archive with the images that the specs name.
     pub images: Option<PathBuf>,
     /// Runs the specs of optional features that match this Go regular expression, instead of the
@@ -58,14 +58,14 @@ pub struct Options {
     /// How many specs run at the same time.
     pub jobs: usize,
     /// How long a spec may take.
-    pub limit: Duration,
+    pub spec_timeout: Duration,
     /// Where the whole output of each spec is kept.
-    pub logs: PathBuf,
+    pub log_dir: PathBuf,
 }
 
 /// A spec and its outcome.
 #[derive(Clone, Debug)]
-pub struct Run {
+pub struct SpecResult {
     /// The spec.
     pub spec: Spec,
     /// Its result.
@@ -82,9 +82,9 @@ pub struct Results {
     /// The processor cores that the lab and the specs shared.
     pub cores: usize,
     /// From the start of the lab until the end of the last spec.
-    pub took: Duration,
+    pub duration: Duration,
     /// The specs that were run.
-    pub runs: Vec<Run>,
+    pub runs: Vec<SpecResult>,
 }
 
 /// Runs the conformance specs on a new lab. `progress` receives each result as it arrives.
@@ -93,8 +93,8 @@ pub struct Results {
 /// The test binary, the lab or the images cannot be used. A failed spec is not an error.
 pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results> {
     let suite = match &options.features {
-        Some(features) => Suite::read_features(&options.e2e, features)?,
-        None => Suite::read(&options.e2e)?,
+        Some(features) => Suite::read_features(&options.e2e_binary, features)?,
+        None => Suite::read(&options.e2e_binary)?,
     };
     let selected = suite.specs.iter().filter(|s| {
         let only = options.only.as_ref();
@@ -104,16 +104,16 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
     if specs.is_empty() {
         bail!("no spec matches");
     }
-    std::fs::create_dir_all(&options.logs)
-        .with_context(|| format!("cannot make {}", options.logs.display()))?;
+    std::fs::create_dir_all(&options.log_dir)
+        .with_context(|| format!("cannot make {}", options.log_dir.display()))?;
     let workers = WORKERS.len().to_string();
     let cores = std::thread::available_parallelism()?.get();
     let begun = Instant::now();
     let flags = ["--workers", &workers, "--disk-size", DISK_MIB];
-    let lab = TestLab::up(options.masters, &flags)?;
+    let lab = TestLab::start(options.masters, &flags)?;
     let mut registries = Vec::new();
     if let Some(archive) = &options.images {
-        import(&lab, archive)?;
+        import_images(&lab, archive)?;
         for worker in WORKERS {
             registries.push(WorkerRegistry::start(&lab, worker, archive)?);
         }
@@ -138,12 +138,12 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
         version: suite.version,
         masters: options.masters,
         cores,
-        took: begun.elapsed(),
+        duration: begun.elapsed(),
         runs: runs.into_iter().map(|(_, run)| run).collect(),
     })
 }
 
-fn import(lab: &TestLab, archive: &Path) -> Result<()> {
+fn import_images(lab: &TestLab, archive: &Path) -> Result<()> {
     let file = archive
         .to_str()
         .context("the archive's path is not UTF-8")?;
@@ -169,7 +169,7 @@ fn run_all(
     specs: Vec<(usize, Spec)>,
     jobs: usize,
     progress: &mut dyn FnMut(&str),
-) -> Result<Vec<(usize, Run)>> {
+) -> Result<Vec<(usize, SpecResult)>> {
     let total = specs.len();
     let queue = Mutex::new(VecDeque::from(specs));
     let (send, receive) = mpsc::channel();
@@ -194,34 +194,37 @@ fn run_all(
         for (index, spec, outcome, took) in receive {
             let outcome = outcome.inspect_err(|_| queue.lock().clear())?;
             progress(&outcome.line(&spec.name, took));
-            runs.push((index, Run { spec, outcome }));
+            runs.push((index, SpecResult { spec, outcome }));
         }
         Ok(runs)
     })
 }
 
 fn run_one(lab: &TestLab, options: &Options, spec: &Spec) -> Result<Outcome> {
-    let path = options.logs.join(spec.file_name());
+    let path = options.log_dir.join(spec.file_name());
     let log = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
-    let mut command = lab.exec("master-1");
+    let mut command = lab.exec_command("master-1");
     command
-        .arg(&options.e2e)
+        .arg(&options.e2e_binary)
         .args(["--provider=skeleton", "--ginkgo.no-color", "--ginkgo.v"])
         .arg(format!("--kubeconfig={KUBECONFIG}"))
-        .arg(format!("--ginkgo.focus={}", spec.focus()))
-        .arg(format!("--ginkgo.timeout={}s", options.limit.as_secs()))
+        .arg(format!("--ginkgo.focus={}", spec.focus_regex()))
+        .arg(format!(
+            "--ginkgo.timeout={}s",
+            options.spec_timeout.as_secs()
+        ))
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log);
-    let in_time = finish(command, options.limit + GRACE)?;
+    let in_time = run_with_timeout(command, options.spec_timeout + GRACE_PERIOD)?;
     let output = std::fs::read(&path)?;
     let output = String::from_utf8_lossy(&output);
-    Ok(Outcome::read(&output).unwrap_or_else(|| Outcome::unreported(&output, in_time)))
+    Ok(Outcome::parse(&output).unwrap_or_else(|| Outcome::without_report(&output, in_time)))
 }
 
 /// Runs a command and its child processes to completion. Returns false if they were killed at the
 /// time limit.
-fn finish(mut command: Command, limit: Duration) -> Result<bool> {
+fn run_with_timeout(mut command: Command, limit: Duration) -> Result<bool> {
     let mut child = command
         .process_group(0)
         .spawn()
@@ -241,7 +244,7 @@ fn finish(mut command: Command, limit: Duration) -> Result<bool> {
 
 impl Results {
     /// The results as a Markdown page for the documentation.
-    pub fn document(&self) -> String {
+    pub fn to_markdown(&self) -> String {
         document::render(self)
     }
 

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use kontiki_lab::{Direction, Power};
+use kontiki_lab::{Direction, PowerState};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
@@ -17,9 +17,9 @@ use crate::wait;
 use crate::workload::Workload;
 
 /// How long a fault lasts at least.
-const HOLD_MS_MIN: u64 = 1500;
+const FAULT_DURATION_MS_MIN: u64 = 1500;
 /// The factor by which a full disk lasts longer than other faults: the store's preallocated files have to be used up first.
-const FULL_HOLD_FACTOR: u32 = 3;
+const FULL_DISK_DURATION_FACTOR: u32 = 3;
 /// The time without faults between two faults, at least.
 const PAUSE_MS_MIN: u64 = 500;
 /// How soon after the end of a fault a write has to be acknowledged, also on a busy machine.
@@ -91,7 +91,7 @@ impl Fault {
     ///
     /// # Errors
     /// No fault has this name.
-    pub fn named(name: &str) -> Result<Fault> {
+    pub fn from_name(name: &str) -> Result<Fault> {
         let mut all = Fault::ALL.into_iter();
         all.find(|f| format!("{f:?}").eq_ignore_ascii_case(name))
             .with_context(|| format!("there is no fault {name:?}; there are {:?}", Fault::ALL))
@@ -105,7 +105,7 @@ impl Fault {
         // A cluster with one master has no follower.
         let other = others.choose(random).map_or(&leader, |n| *n).clone();
         let latency = Duration::from_millis(random.random_range(50..=400));
-        let l = lab.lab();
+        let cluster = lab.lab();
         let target = match self {
             Fault::KillFollower
             | Fault::CutFollowerInbound
@@ -116,24 +116,26 @@ impl Fault {
             _ => leader.clone(),
         };
         match self {
-            Fault::KillLeader | Fault::KillFollower => l.kill(std::slice::from_ref(&target))?,
-            Fault::RestartLeader => l.restart(&target)?,
-            Fault::PauseLeader => l.pause(&target)?,
-            Fault::CutLeader => l.cut(&target, &[], Direction::Both)?,
-            Fault::CutLeaderInbound | Fault::CutFollowerInbound => {
-                l.cut(&target, &[], Direction::In)?;
+            Fault::KillLeader | Fault::KillFollower => {
+                cluster.kill(std::slice::from_ref(&target))?
             }
-            Fault::CutLeaderOutbound => l.cut(&target, &[], Direction::Out)?,
-            Fault::CutPair => l.cut(&target, &[other], Direction::Both)?,
+            Fault::RestartLeader => cluster.restart(&target)?,
+            Fault::PauseLeader => cluster.pause(&target)?,
+            Fault::CutLeader => cluster.partition(&target, &[], Direction::Both)?,
+            Fault::CutLeaderInbound | Fault::CutFollowerInbound => {
+                cluster.partition(&target, &[], Direction::In)?;
+            }
+            Fault::CutLeaderOutbound => cluster.partition(&target, &[], Direction::Out)?,
+            Fault::CutPair => cluster.partition(&target, &[other], Direction::Both)?,
             Fault::CutAll => {
                 for name in &names {
-                    l.cut(name, &[], Direction::Both)?;
+                    cluster.partition(name, &[], Direction::Both)?;
                 }
             }
-            Fault::SlowLeader | Fault::SlowFollower => l.slow_disk(&target, latency)?,
-            Fault::FillLeader | Fault::FillFollower => l.fill_disk(&target)?,
-            Fault::PowerCut => l.kill(&names)?,
-            Fault::ReplaceLeader | Fault::ReplaceFollower => l.wipe(&target)?,
+            Fault::SlowLeader | Fault::SlowFollower => cluster.slow_disk(&target, latency)?,
+            Fault::FillLeader | Fault::FillFollower => cluster.fill_disk(&target)?,
+            Fault::PowerCut => cluster.kill(&names)?,
+            Fault::ReplaceLeader | Fault::ReplaceFollower => cluster.wipe(&target)?,
         }
         Ok(target)
     }
@@ -143,7 +145,7 @@ impl Fault {
 #[derive(Debug)]
 pub struct Schedule {
     faults: Vec<Fault>,
-    deck: Vec<Fault>,
+    remaining_in_round: Vec<Fault>,
     random: StdRng,
 }
 
@@ -152,20 +154,21 @@ impl Schedule {
     pub fn new(faults: &[Fault], seed: u64) -> Schedule {
         Schedule {
             faults: faults.to_vec(),
-            deck: Vec::new(),
+            remaining_in_round: Vec::new(),
             random: StdRng::seed_from_u64(seed),
         }
     }
 
     /// The next fault, and how long it lasts.
-    fn draw(&mut self) -> (Fault, Duration) {
-        if self.deck.is_empty() {
-            self.deck.clone_from(&self.faults);
-            self.deck.shuffle(&mut self.random);
+    fn next_fault(&mut self) -> (Fault, Duration) {
+        if self.remaining_in_round.is_empty() {
+            self.remaining_in_round.clone_from(&self.faults);
+            self.remaining_in_round.shuffle(&mut self.random);
         }
-        let fault = self.deck.pop().expect("there are faults");
-        let hold = HOLD_MS_MIN + self.random.random_range(0..HOLD_MS_MIN);
-        (fault, Duration::from_millis(hold))
+        let fault = self.remaining_in_round.pop().expect("there are faults");
+        let duration_ms =
+            FAULT_DURATION_MS_MIN + self.random.random_range(0..FAULT_DURATION_MS_MIN);
+        (fault, Duration::from_millis(duration_ms))
     }
 }
 
@@ -190,11 +193,11 @@ pub struct FaultReport {
     /// The broken guarantees.
     pub violations: Vec<Violation>,
     /// The longest time without an acknowledged write during each fault.
-    pub gaps: BTreeMap<Fault, Vec<Duration>>,
+    pub write_gaps: BTreeMap<Fault, Vec<Duration>>,
     /// Responses other than successes and failed preconditions, with their counts.
-    pub unexpected_answers: BTreeMap<String, u64>,
+    pub unexpected_responses: BTreeMap<String, u64>,
     /// How long checking the history took.
-    pub checked_in: Duration,
+    pub check_duration: Duration,
 }
 
 /// Runs clients and faults in a new test lab, and checks the clients' history. `progress` receives progress lines.
@@ -202,7 +205,7 @@ pub struct FaultReport {
 /// # Errors
 /// The lab cannot be used, or the cluster did not come back after a fault.
 pub fn run(plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Result<FaultReport> {
-    let lab = TestLab::up(plan.masters, &[])?;
+    let lab = TestLab::start(plan.masters, &[])?;
     progress(&format!(
         "{} masters are ready after {:?}; seed {}",
         plan.masters, lab.ready_after, plan.seed
@@ -227,22 +230,22 @@ fn run_in(lab: &TestLab, plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Re
     let started = Instant::now();
     let mut failure = None;
     while started.elapsed() < plan.duration && failure.is_none() {
-        let (fault, hold) = schedule.draw();
+        let (fault, fault_duration) = schedule.next_fault();
         let from_ns = workload.now_ns();
         let target = fault
             .inject(lab, &mut schedule.random)
             .with_context(|| format!("{fault:?}"))?;
         if matches!(fault, Fault::FillLeader | Fault::FillFollower) {
-            runtime.block_on(workload.fill_disks(hold * FULL_HOLD_FACTOR));
+            runtime.block_on(workload.fill_disks(fault_duration * FULL_DISK_DURATION_FACTOR));
         } else {
-            std::thread::park_timeout(hold);
+            std::thread::park_timeout(fault_duration);
         }
         let heal_started = Instant::now();
         lab.lab()
             .heal(None)
             .with_context(|| format!("heal after {fault:?} of {target}"))?;
-        let live = wait_for_write(&workload, workload.now_ns());
-        if let Err(e) = live.and_then(|()| wait_healthy(lab)) {
+        let write_result = wait_for_write(&workload, workload.now_ns());
+        if let Err(e) = write_result.and_then(|()| wait_healthy(lab)) {
             // The history recorded so far is still checked.
             let text = format!("after {fault:?} of {target}, with all faults healed: {e:#}");
             progress(&format!("{text}\n{}", lab.logs()));
@@ -250,29 +253,33 @@ fn run_in(lab: &TestLab, plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Re
             continue;
         }
         std::thread::park_timeout(Duration::from_millis(PAUSE_MS_MIN));
-        let gap = longest_gap(from_ns, &workload.writes_since(from_ns), workload.now_ns());
+        let gap = longest_gap(
+            from_ns,
+            &workload.write_times_since(from_ns),
+            workload.now_ns(),
+        );
         gaps.entry(fault).or_default().push(gap);
         progress(&format!(
             "{:>7.1} s  {:<16} {:<32} lasted {:.1} s, healthy {:.1} s later; longest time without a write {:.3} s",
             started.elapsed().as_secs_f64(),
             format!("{fault:?}"),
             target,
-            hold.as_secs_f64(),
+            fault_duration.as_secs_f64(),
             heal_started.elapsed().as_secs_f64(),
             gap.as_secs_f64(),
         ));
     }
-    let unexpected_answers = workload.unexpected_answers();
-    let history = runtime.block_on(workload.end())?;
+    let unexpected_answers = workload.unexpected_responses();
+    let history = runtime.block_on(workload.finish())?;
     let checking = Instant::now();
     let mut violations = history.violations();
     violations.extend(failure);
     Ok(FaultReport {
         history,
         violations,
-        gaps,
-        unexpected_answers,
-        checked_in: checking.elapsed(),
+        write_gaps: gaps,
+        unexpected_responses: unexpected_answers,
+        check_duration: checking.elapsed(),
     })
 }
 
@@ -281,10 +288,13 @@ fn wait_healthy(lab: &TestLab) -> Result<()> {
     wait::until("all masters are healthy", READY_DEADLINE, || {
         let nodes = lab.lab().status()?.nodes;
         let odd = nodes.len() % 2 == 1;
-        let well = nodes.iter().all(|n| {
-            n.ready && n.power == Power::On && n.faults.is_empty() && (n.vote == "voter" || !odd)
+        let are_all_healthy = nodes.iter().all(|n| {
+            n.ready
+                && n.power == PowerState::On
+                && n.faults.is_empty()
+                && (n.vote == "voter" || !odd)
         });
-        if well && nodes.iter().any(|n| n.leader) {
+        if are_all_healthy && nodes.iter().any(|n| n.leader) {
             Ok(())
         } else {
             bail!("{nodes:?}")
@@ -294,7 +304,7 @@ fn wait_healthy(lab: &TestLab) -> Result<()> {
 
 fn wait_for_write(workload: &Workload, from_ns: u64) -> Result<()> {
     let end = Instant::now() + WRITE_DEADLINE;
-    while workload.writes_since(from_ns).is_empty() {
+    while workload.write_times_since(from_ns).is_empty() {
         if Instant::now() > end {
             bail!("no write is acknowledged within {WRITE_DEADLINE:?}");
         }
@@ -348,13 +358,13 @@ impl FaultReport {
         ));
         line(format!(
             "faults         {}",
-            self.gaps.values().map(Vec::len).sum::<usize>()
+            self.write_gaps.values().map(Vec::len).sum::<usize>()
         ));
         line(
             "               longest time without a write, in seconds: count, median, worst"
                 .to_owned(),
         );
-        for (fault, gaps) in &self.gaps {
+        for (fault, gaps) in &self.write_gaps {
             let mut gaps = gaps.clone();
             gaps.sort();
             line(format!(
@@ -365,12 +375,12 @@ impl FaultReport {
                 gaps[gaps.len() - 1].as_secs_f64(),
             ));
         }
-        for (answer, n) in &self.unexpected_answers {
+        for (answer, n) in &self.unexpected_responses {
             line(format!("unexpected     {n} × {answer}"));
         }
         line(format!(
             "checked in     {:.1} s",
-            self.checked_in.as_secs_f64()
+            self.check_duration.as_secs_f64()
         ));
         line(format!("violations     {}", self.violations.len()));
         for v in &self.violations {
@@ -388,7 +398,9 @@ mod tests {
     fn a_seed_decides_the_order_and_every_fault_is_scheduled() {
         let draw = |seed| {
             let mut s = Schedule::new(&Fault::ALL, seed);
-            (0..Fault::ALL.len()).map(|_| s.draw()).collect::<Vec<_>>()
+            (0..Fault::ALL.len())
+                .map(|_| s.next_fault())
+                .collect::<Vec<_>>()
         };
         assert_eq!(draw(7), draw(7));
         assert_ne!(draw(7), draw(8));

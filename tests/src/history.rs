@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::linearizability::{Model, Recorded, Verdict, check};
+use crate::linearizability::{Model, RecordedCall, Verdict, check};
 
 mod watches;
 
-pub use watches::{Change, Event, Segment, WatchHistory};
+pub use watches::{Event, EventType, Segment, WatchHistory};
 
 /// How long checking the calls of one key may take.
-const CHECK_TIME_MAX: Duration = Duration::from_secs(60);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A value with its revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ impl Call {
     }
 
     /// The value that a write would store.
-    fn written(&self) -> Option<u64> {
+    fn written_value(&self) -> Option<u64> {
         match *self {
             Call::Create { value, .. } | Call::Update { value, .. } => Some(value),
             Call::Read(_) | Call::Delete { .. } => None,
@@ -89,7 +89,7 @@ impl Call {
 
     /// The value and revision that the answer shows.
     fn version(&self) -> Option<Version> {
-        match (*self, self.written(), self.outcome()) {
+        match (*self, self.written_value(), self.outcome()) {
             (Call::Read(observed), ..) => observed,
             (_, Some(value), Outcome::Done(Some(revision))) => Some(Version { value, revision }),
             _ => None,
@@ -167,8 +167,8 @@ impl Model for ObjectModel {
 impl History {
     /// All broken guarantees.
     pub fn violations(&self) -> Vec<Violation> {
-        let mut found = self.not_linearizable();
-        found.extend(self.revisions());
+        let mut found = self.linearizability_violations();
+        found.extend(self.revision_violations());
         found.extend(watches::violations(self));
         found
     }
@@ -181,21 +181,21 @@ impl History {
         keys
     }
 
-    fn not_linearizable(&self) -> Vec<Violation> {
+    fn linearizability_violations(&self) -> Vec<Violation> {
         let mut found = Vec::new();
         for (key, operations) in self.operations_by_key() {
-            let recorded: Vec<Recorded<Call>> = operations
+            let recorded: Vec<RecordedCall<Call>> = operations
                 .iter()
-                .map(|o| Recorded {
+                .map(|o| RecordedCall {
                     call: o.call,
                     start_ns: o.start_ns,
                     end_ns: (o.call.outcome() != Outcome::Unknown).then_some(o.end_ns),
                 })
                 .collect();
-            match check::<ObjectModel>(&recorded, CHECK_TIME_MAX) {
+            match check::<ObjectModel>(&recorded, CHECK_TIMEOUT) {
                 Verdict::Linearizable => {}
-                Verdict::Unknown => found.push(Violation(format!(
-                    "{key}: checking its {} calls took longer than {CHECK_TIME_MAX:?}",
+                Verdict::TimedOut => found.push(Violation(format!(
+                    "{key}: checking its {} calls took longer than {CHECK_TIMEOUT:?}",
                     recorded.len()
                 ))),
                 Verdict::NotLinearizable { explained, stuck } => {
@@ -216,20 +216,20 @@ impl History {
     }
 
     /// Values and revisions have to match one to one, and the revisions of consecutive writes have to rise.
-    fn revisions(&self) -> Vec<Violation> {
+    fn revision_violations(&self) -> Vec<Violation> {
         let mut found = Vec::new();
-        let mut of_value: HashMap<u64, (u64, &Operation)> = HashMap::new();
-        let mut of_revision: HashMap<u64, (u64, &Operation)> = HashMap::new();
+        let mut revision_by_value: HashMap<u64, (u64, &Operation)> = HashMap::new();
+        let mut value_by_revision: HashMap<u64, (u64, &Operation)> = HashMap::new();
         for o in &self.operations {
             let Some(v) = o.call.version() else { continue };
-            let (revision, first) = *of_value.entry(v.value).or_insert((v.revision, o));
+            let (revision, first) = *revision_by_value.entry(v.value).or_insert((v.revision, o));
             if revision != v.revision {
                 found.push(Violation(format!(
                     "value {} has two revisions: {first:?} and {o:?}",
                     v.value
                 )));
             }
-            let (value, first) = *of_revision.entry(v.revision).or_insert((v.value, o));
+            let (value, first) = *value_by_revision.entry(v.revision).or_insert((v.value, o));
             if value != v.value {
                 found.push(Violation(format!(
                     "revision {} has two values: {first:?} and {o:?}",

@@ -31,29 +31,33 @@ impl TestLab {
     /// # Errors
     /// The lab does not become ready; the message has the command's output and the ends of the
     /// logs.
-    pub fn up(masters: usize, more: &[&str]) -> Result<TestLab> {
-        TestLab::up_with_program(&process::kontiki()?, masters, more)
+    pub fn start(masters: usize, extra_args: &[&str]) -> Result<TestLab> {
+        TestLab::start_with_program(&process::kontiki_path()?, masters, extra_args)
     }
 
-    /// Like [`TestLab::up`], with a given `kontiki` binary.
+    /// Like [`TestLab::start`], with a given `kontiki` binary.
     ///
     /// # Errors
-    /// As [`TestLab::up`].
-    pub fn up_with_program(program: &Path, masters: usize, more: &[&str]) -> Result<TestLab> {
+    /// As [`TestLab::start`].
+    pub fn start_with_program(
+        program: &Path,
+        masters: usize,
+        extra_args: &[&str],
+    ) -> Result<TestLab> {
         let program = program.to_owned();
         let dir = tempfile::Builder::new().prefix("kontiki-lab-").tempdir()?;
         let start = Instant::now();
-        let at = dir.path().join("lab");
+        let lab_dir = dir.path().join("lab");
         let mut args = vec!["--masters".to_owned(), masters.to_string()];
-        args.extend(more.iter().map(|s| (*s).to_owned()));
-        let out = command(&program, &at, "up", &args).output()?;
+        args.extend(extra_args.iter().map(|s| (*s).to_owned()));
+        let out = command(&program, &lab_dir, "up", &args).output()?;
         if !out.status.success() {
             let why = String::from_utf8_lossy(&out.stderr).into_owned();
-            let logs = logs(&at);
-            let _nothing_there = command(&program, &at, "down", &[]).output();
+            let logs = logs(&lab_dir);
+            let _best_effort = command(&program, &lab_dir, "down", &[]).output();
             bail!("lab up: {why}\n{logs}");
         }
-        let lab = Lab::open(&at)?;
+        let lab = Lab::open(&lab_dir)?;
         Ok(TestLab {
             program,
             dir,
@@ -86,7 +90,7 @@ impl TestLab {
     }
 
     /// A command that runs in a node. The caller adds the program and its arguments.
-    pub fn exec(&self, node: &str) -> Command {
+    pub fn exec_command(&self, node: &str) -> Command {
         let args = [node.to_owned(), "--".to_owned()];
         command(&self.program, &self.path(), "exec", &args)
     }
@@ -188,15 +192,15 @@ fn report(text: &str) {
     eprintln!("--- lab ---\n{text}");
 }
 
-fn command(program: &Path, at: &Path, subcommand: &str, args: &[String]) -> Command {
+fn command(program: &Path, lab_dir: &Path, subcommand: &str, args: &[String]) -> Command {
     let mut c = Command::new(program);
-    c.args(["lab", subcommand, "--dir"]).arg(at).args(args);
+    c.args(["lab", subcommand, "--dir"]).arg(lab_dir).args(args);
     c
 }
 
-fn logs(at: &Path) -> String {
-    let mut paths = vec![at.join("supervisor.log")];
-    if let Ok(nodes) = std::fs::read_dir(at.join("nodes")) {
+fn logs(lab_dir: &Path) -> String {
+    let mut paths = vec![lab_dir.join("supervisor.log")];
+    if let Ok(nodes) = std::fs::read_dir(lab_dir.join("nodes")) {
         paths.extend(nodes.flatten().map(|n| n.path().join("log")));
     }
     paths.sort();

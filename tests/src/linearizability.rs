@@ -28,7 +28,7 @@ pub trait Model {
 
 /// A recorded call. All times are from one clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recorded<C> {
+pub struct RecordedCall<C> {
     /// The call and its answer, or its intended effect if the outcome is unknown.
     pub call: C,
     /// When it was sent.
@@ -50,11 +50,11 @@ pub enum Verdict {
         stuck: usize,
     },
     /// The search did not end in time.
-    Unknown,
+    TimedOut,
 }
 
 /// Searches for an order of the calls that explains all answers, for at most `time_max`.
-pub fn check<M: Model>(history: &[Recorded<M::Call>], time_max: Duration) -> Verdict {
+pub fn check<M: Model>(history: &[RecordedCall<M::Call>], time_max: Duration) -> Verdict {
     Search::<M>::new(history).run(time_max)
 }
 
@@ -65,8 +65,8 @@ struct Event {
     is_end: bool,
     /// The position of the call's end, if this is a start and the call has an end.
     end: usize,
-    before: usize,
-    after: usize,
+    previous: usize,
+    next: usize,
 }
 
 /// No event.
@@ -86,17 +86,17 @@ struct LinearizedSet {
 }
 
 struct Search<'h, M: Model> {
-    history: &'h [Recorded<M::Call>],
+    history: &'h [RecordedCall<M::Call>],
     events: Vec<Event>,
     /// The position of each call among the completed ones, in the order of their starts.
     ranks: Vec<usize>,
-    completed_left: usize,
-    done: Vec<bool>,
-    explained: LinearizedSet,
+    remaining_completed: usize,
+    is_linearized: Vec<bool>,
+    linearized: LinearizedSet,
 }
 
 impl<'h, M: Model> Search<'h, M> {
-    fn new(history: &'h [Recorded<M::Call>]) -> Self {
+    fn new(history: &'h [RecordedCall<M::Call>]) -> Self {
         // At equal times, starts sort before ends, so the calls count as overlapping.
         let mut order: Vec<(u64, bool, usize)> = Vec::with_capacity(history.len() * 2);
         for (call, r) in history.iter().enumerate() {
@@ -108,8 +108,8 @@ impl<'h, M: Model> Search<'h, M> {
             call: NONE,
             is_end: false,
             end: NONE,
-            before: NONE,
-            after: 1,
+            previous: NONE,
+            next: 1,
         }];
         let mut starts = vec![NONE; history.len()];
         let mut ranks = vec![NONE; history.len()];
@@ -120,8 +120,8 @@ impl<'h, M: Model> Search<'h, M> {
                 call,
                 is_end,
                 end: NONE,
-                before: index - 1,
-                after: index + 1,
+                previous: index - 1,
+                next: index + 1,
             });
             if is_end {
                 events[starts[call]].end = index;
@@ -133,14 +133,14 @@ impl<'h, M: Model> Search<'h, M> {
                 }
             }
         }
-        events.last_mut().expect("the head is there").after = NONE;
+        events.last_mut().expect("the head is there").next = NONE;
         Search {
             history,
             events,
             ranks,
-            completed_left: completed,
-            done: vec![false; completed],
-            explained: LinearizedSet {
+            remaining_completed: completed,
+            is_linearized: vec![false; completed],
+            linearized: LinearizedSet {
                 up_to: 0,
                 beyond: Vec::new(),
                 unknown: Vec::new(),
@@ -154,22 +154,22 @@ impl<'h, M: Model> Search<'h, M> {
         let mut tried: HashSet<(LinearizedSet, M::State)> = HashSet::new();
         let mut path: Vec<(usize, M::State)> = Vec::new();
         let mut best: Option<(Vec<usize>, usize)> = None;
-        let mut at = self.events[0].after;
+        let mut at = self.events[0].next;
         let mut steps: u64 = 0;
         'search: loop {
-            if self.completed_left == 0 {
+            if self.remaining_completed == 0 {
                 return Verdict::Linearizable;
             }
             steps += 1;
             if steps.is_multiple_of(STEPS_PER_DEADLINE_CHECK) && started.elapsed() > time_max {
-                return Verdict::Unknown;
+                return Verdict::TimedOut;
             }
             let event = self.events[at];
             if !event.is_end {
                 let next = M::step(&state, &self.history[event.call].call);
                 let is_new = next.filter(|next| {
                     self.mark_linearized(event.call);
-                    let is_new = tried.insert((self.explained.clone(), next.clone()));
+                    let is_new = tried.insert((self.linearized.clone(), next.clone()));
                     if !is_new {
                         self.unmark_linearized(event.call);
                     }
@@ -179,9 +179,9 @@ impl<'h, M: Model> Search<'h, M> {
                     Some(next) => {
                         path.push((at, std::mem::replace(&mut state, next)));
                         self.remove_call(at);
-                        at = self.events[0].after;
+                        at = self.events[0].next;
                     }
-                    None => at = event.after,
+                    None => at = event.next,
                 }
                 continue;
             }
@@ -201,7 +201,7 @@ impl<'h, M: Model> Search<'h, M> {
                 // A matching call that does not change the state can always be first: later positions need not be
                 // tried.
                 if changed {
-                    at = self.events[undone].after;
+                    at = self.events[undone].next;
                     continue 'search;
                 }
             };
@@ -215,7 +215,7 @@ impl<'h, M: Model> Search<'h, M> {
         self.unlink(start);
         if end != NONE {
             self.unlink(end);
-            self.completed_left -= 1;
+            self.remaining_completed -= 1;
         }
     }
 
@@ -224,40 +224,48 @@ impl<'h, M: Model> Search<'h, M> {
         let end = self.events[start].end;
         if end != NONE {
             self.relink(end);
-            self.completed_left += 1;
+            self.remaining_completed += 1;
         }
         self.relink(start);
     }
 
     fn unlink(&mut self, index: usize) {
-        let Event { before, after, .. } = self.events[index];
-        self.events[before].after = after;
+        let Event {
+            previous: before,
+            next: after,
+            ..
+        } = self.events[index];
+        self.events[before].next = after;
         if after != NONE {
-            self.events[after].before = before;
+            self.events[after].previous = before;
         }
     }
 
     fn relink(&mut self, index: usize) {
-        let Event { before, after, .. } = self.events[index];
-        self.events[before].after = index;
+        let Event {
+            previous: before,
+            next: after,
+            ..
+        } = self.events[index];
+        self.events[before].next = index;
         if after != NONE {
-            self.events[after].before = index;
+            self.events[after].previous = index;
         }
     }
 
     fn mark_linearized(&mut self, call: usize) {
-        let e = &mut self.explained;
+        let e = &mut self.linearized;
         let rank = self.ranks[call];
         if rank == NONE {
             insert(&mut e.unknown, call);
             return;
         }
-        self.done[rank] = true;
+        self.is_linearized[rank] = true;
         if rank != e.up_to {
             insert(&mut e.beyond, rank);
             return;
         }
-        while self.done.get(e.up_to) == Some(&true) {
+        while self.is_linearized.get(e.up_to) == Some(&true) {
             e.up_to += 1;
         }
         let kept = e.beyond.partition_point(|p| *p < e.up_to);
@@ -265,13 +273,13 @@ impl<'h, M: Model> Search<'h, M> {
     }
 
     fn unmark_linearized(&mut self, call: usize) {
-        let e = &mut self.explained;
+        let e = &mut self.linearized;
         let rank = self.ranks[call];
         if rank == NONE {
             remove(&mut e.unknown, call);
             return;
         }
-        self.done[rank] = false;
+        self.is_linearized[rank] = false;
         if rank < e.up_to {
             // The later calls of the set move back from `up_to` to `beyond`.
             let mut again: Vec<usize> = (rank + 1..e.up_to).collect();
@@ -330,10 +338,10 @@ mod tests {
 
     use Call::{Read, Swap, SwapRefused, Write};
 
-    const LONG: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
-    fn history(calls: &[(Call, u64, u64)]) -> Vec<Recorded<Call>> {
-        let recorded = |(call, start_ns, end): &(Call, u64, u64)| Recorded {
+    fn history(calls: &[(Call, u64, u64)]) -> Vec<RecordedCall<Call>> {
+        let recorded = |(call, start_ns, end): &(Call, u64, u64)| RecordedCall {
             call: call.clone(),
             start_ns: *start_ns,
             // 0 stands for an unknown outcome in these tests.
@@ -343,10 +351,10 @@ mod tests {
     }
 
     fn linearizable(calls: &[(Call, u64, u64)]) -> bool {
-        match check::<Register>(&history(calls), LONG) {
+        match check::<Register>(&history(calls), TIMEOUT) {
             Verdict::Linearizable => true,
             Verdict::NotLinearizable { .. } => false,
-            Verdict::Unknown => panic!("the history is short"),
+            Verdict::TimedOut => panic!("the history is short"),
         }
     }
 
@@ -463,11 +471,11 @@ mod tests {
             explained: vec![0, 1],
             stuck: 2,
         };
-        assert_eq!(check::<Register>(&calls, LONG), want);
+        assert_eq!(check::<Register>(&calls, TIMEOUT), want);
     }
 
     /// Eight clients of one register, with swaps, reads and some unknown outcomes.
-    fn long(count: u64) -> Vec<Recorded<Call>> {
+    fn long_history(count: u64) -> Vec<RecordedCall<Call>> {
         let mut random = 1_u64;
         let mut next = |below: u64| {
             random = random
@@ -491,7 +499,7 @@ mod tests {
                     _ => Read(value),
                 };
                 let end_ns = (!unknown || !matches!(call, Swap(..))).then_some(end_ns);
-                Recorded {
+                RecordedCall {
                     call,
                     start_ns,
                     end_ns,
@@ -502,8 +510,8 @@ mod tests {
 
     #[test]
     fn a_long_history_is_checked_in_bounded_time() {
-        let mut calls = long(50_000);
-        assert_eq!(check::<Register>(&calls, LONG), Verdict::Linearizable);
+        let mut calls = long_history(50_000);
+        assert_eq!(check::<Register>(&calls, TIMEOUT), Verdict::Linearizable);
 
         // A single stale read is found.
         let (at, old) = calls
@@ -513,7 +521,7 @@ mod tests {
             .find_map(|(n, r)| matches!(r.call, Read(_)).then(|| (n, n as u64 - 5_000)))
             .expect("there are reads");
         calls[at].call = Read(old);
-        let verdict = check::<Register>(&calls, LONG);
+        let verdict = check::<Register>(&calls, TIMEOUT);
         assert!(
             matches!(verdict, Verdict::NotLinearizable { .. }),
             "{verdict:?}"
@@ -526,6 +534,6 @@ mod tests {
         let mut calls: Vec<_> = (1..=40).map(|n| (Write(n), 1, 100)).collect();
         calls.push((Read(99), 101, 102));
         let verdict = check::<Register>(&history(&calls), Duration::from_millis(50));
-        assert_eq!(verdict, Verdict::Unknown);
+        assert_eq!(verdict, Verdict::TimedOut);
     }
 }

@@ -32,8 +32,8 @@ impl TestMachine {
     /// # Errors
     /// The address cannot be added to the host.
     pub fn new(program: &Path, name: &str, address: Ipv4Addr) -> Result<TestMachine> {
-        let shown = format!("{address}/24");
-        process::run("ip", &["addr", "add", &shown, "dev", "uplink"])?;
+        let cidr = format!("{address}/24");
+        process::run("ip", &["addr", "add", &cidr, "dev", "uplink"])?;
         let dir = tempfile::Builder::new().prefix("kontiki-test-").tempdir()?;
         let mut machine = TestMachine {
             program: program.to_owned(),
@@ -43,8 +43,8 @@ impl TestMachine {
             dir,
             child: None,
         };
-        for (flag, below) in process::DIRECTORY_OPTIONS {
-            let path = machine.path(below).display().to_string();
+        for (flag, subdirectory) in process::DIRECTORY_OPTIONS {
+            let path = machine.path(subdirectory).display().to_string();
             machine.add_option(flag, &path);
         }
         machine.add_option("--node-name", name);
@@ -122,7 +122,7 @@ impl TestMachine {
     ///
     /// # Errors
     /// The process exits or the deadline passes; the message has the end of the log.
-    pub fn wait(
+    pub fn wait_until(
         &mut self,
         deadline: Duration,
         mut condition: impl FnMut() -> Result<()>,
@@ -236,8 +236,8 @@ impl TestMachine {
     /// The files that remain in the machine's directories.
     pub fn files(&self) -> Vec<String> {
         let mut all = Vec::new();
-        for below in ["data", "config", "run", "pods"] {
-            add_files(&self.path(below), &mut all);
+        for subdirectory in ["data", "config", "run", "pods"] {
+            add_files(&self.path(subdirectory), &mut all);
         }
         all
     }

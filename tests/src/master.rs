@@ -58,7 +58,7 @@ impl TestMaster {
         self.spawn(args)?;
         let (program, config) = (self.program().to_owned(), self.path("config"));
         let status = ["status", "--quiet", "--server-only"];
-        self.wait(START_DEADLINE, || {
+        self.wait_until(START_DEADLINE, || {
             run_with_kubeconfig(&program, &config, &status).map(drop)
         })
     }

@@ -17,7 +17,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, UdpSocket as Datagrams};
 
-use crate::bench::dns::question;
+use crate::bench::dns::a_record_query;
 
 /// The timeout for a response. It is longer than one second, after which the kernel retransmits a
 /// lost SYN.
@@ -100,11 +100,11 @@ impl NetworkHandle {
     /// # Errors
     /// There is no answer in time.
     pub fn request_hostname(&self, protocol: Protocol, to: SocketAddr) -> Result<String> {
-        let called = self.inside(|| match protocol {
+        let response = self.inside(|| match protocol {
             Protocol::Tcp => hostname_by_tcp(to),
             Protocol::Udp => hostname_by_udp(to),
         });
-        called.with_context(|| format!("{} connects to {to} by {protocol:?}", self.name))
+        response.with_context(|| format!("{} connects to {to} by {protocol:?}", self.name))
     }
 
     /// Queries the cluster's DNS for records, and returns their data as text.
@@ -124,7 +124,7 @@ impl NetworkHandle {
     /// # Errors
     /// The server does not respond, or the name has no addresses.
     pub fn resolve(&self, dns: Ipv4Addr, name: &str) -> Result<Vec<Ipv4Addr>> {
-        let answer = self.inside(|| exchange(SocketAddr::from((dns, 53)), &question(name)));
+        let answer = self.inside(|| exchange(SocketAddr::from((dns, 53)), &a_record_query(name)));
         let answer = answer.with_context(|| format!("{} resolves {name}", self.name))?;
         let message = Message::from_vec(&answer)?;
         ensure!(
@@ -188,7 +188,7 @@ fn exchange(to: SocketAddr, message: &[u8]) -> Result<Vec<u8>> {
 /// A server that sends its name to every client (as agnhost's `serve-hostname`), until the value is dropped.
 #[derive(Debug)]
 pub struct HostnameServer {
-    end: CancellationToken,
+    stop: CancellationToken,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -197,37 +197,41 @@ impl HostnameServer {
     ///
     /// # Errors
     /// The port is taken.
-    pub fn start(at: &NetworkHandle, port: u16) -> Result<HostnameServer> {
-        HostnameServer::start_in(at, IpFamily::V4, port)
+    pub fn start(network: &NetworkHandle, port: u16) -> Result<HostnameServer> {
+        HostnameServer::start_with_family(network, IpFamily::V4, port)
     }
 
     /// Like [`HostnameServer::start`], for this IP family. An IPv6 server also accepts IPv4.
     ///
     /// # Errors
     /// The port is in use.
-    pub fn start_in(at: &NetworkHandle, family: IpFamily, port: u16) -> Result<HostnameServer> {
+    pub fn start_with_family(
+        network: &NetworkHandle,
+        family: IpFamily,
+        port: u16,
+    ) -> Result<HostnameServer> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let everywhere = (family.unspecified(), port);
+        let any_address = (family.unspecified(), port);
         // A socket stays in the network namespace in which it was created.
-        let (tcp, udp) = at.inside(|| {
+        let (tcp, udp) = network.inside(|| {
             runtime.block_on(async {
-                tokio::try_join!(TcpListener::bind(everywhere), Datagrams::bind(everywhere))
+                tokio::try_join!(TcpListener::bind(any_address), Datagrams::bind(any_address))
             })
         })?;
-        let (end, name) = (CancellationToken::new(), at.name.clone());
-        let until = end.clone();
+        let (end, name) = (CancellationToken::new(), network.name.clone());
+        let stopped = end.clone();
         let thread = std::thread::spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
-                    () = until.cancelled() => {}
+                    () = stopped.cancelled() => {}
                     () = serve_hostname(&tcp, &udp, name.as_bytes()) => {}
                 }
             });
         });
         let thread = Some(thread);
-        Ok(HostnameServer { end, thread })
+        Ok(HostnameServer { stop: end, thread })
     }
 }
 
@@ -236,10 +240,10 @@ async fn serve_hostname(tcp: &TcpListener, udp: &Datagrams, name: &[u8]) {
     let mut request = [0; ANSWER_BYTES_MAX];
     loop {
         tokio::select! {
-            called = tcp.accept() => if let Ok((mut stream, _)) = called {
+            incoming = tcp.accept() => if let Ok((mut stream, _)) = incoming {
                 let _ = stream.write_all(name).await;
             },
-            called = udp.recv_from(&mut request) => if let Ok((_, caller)) = called {
+            incoming = udp.recv_from(&mut request) => if let Ok((_, caller)) = incoming {
                 let _ = udp.send_to(name, caller).await;
             },
         }
@@ -248,7 +252,7 @@ async fn serve_hostname(tcp: &TcpListener, udp: &Datagrams, name: &[u8]) {
 
 impl Drop for HostnameServer {
     fn drop(&mut self) {
-        self.end.cancel();
+        self.stop.cancel();
         if let Some(thread) = self.thread.take() {
             // A panic of the thread has already been printed.
             let _ = thread.join();

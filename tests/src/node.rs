@@ -19,7 +19,7 @@ pub enum Role {
     /// The API server alone, without controllers.
     Server,
     /// Master and worker in one process.
-    Up,
+    SingleNode,
 }
 
 /// A running node. Dropping it kills the process and removes everything that it created.
@@ -190,11 +190,11 @@ impl TestNode {
         &self,
         args: &[&str],
         deadline: Duration,
-        good: impl Fn(&str) -> bool,
+        condition: impl Fn(&str) -> bool,
     ) -> Result<String> {
         wait::until(&format!("kubectl {}", args.join(" ")), deadline, || {
             let text = self.kubectl(args)?;
-            if good(&text) {
+            if condition(&text) {
                 Ok(text)
             } else {
                 bail!("last answer: {text}")
@@ -242,7 +242,7 @@ fn spawn(program: &Path, role: Role, dir: &Path) -> Result<Child> {
     let mut command = Command::new(program);
     match role {
         Role::Server => command.args(["server", "--controllers="]),
-        Role::Up => command
+        Role::SingleNode => command
             .arg("up")
             .args(cgroup_root(dir))
             // Disables disk eviction, because the test machine's disk may be nearly full.

@@ -158,7 +158,7 @@ pub fn signal(pid: u32, signal: rustix::process::Signal) -> Result<()> {
 ///
 /// # Errors
 /// The program does not exist; the message says how to build it.
-pub fn kontiki() -> Result<std::path::PathBuf> {
+pub fn kontiki_path() -> Result<std::path::PathBuf> {
     let path = match std::env::var_os("KONTIKI_BIN") {
         Some(p) => p.into(),
         None => std::env::current_exe()?

@@ -94,7 +94,7 @@ impl Images {
             found.with_context(|| format!("{} has no {name}", archive.display()))
         };
         let mut saved = Vec::new();
-        read(&file, section("manifest.json")?)?.read_to_end(&mut saved)?;
+        section_reader(&file, section("manifest.json")?)?.read_to_end(&mut saved)?;
         let saved: Vec<SavedImage> = serde_json::from_slice(&saved)?;
         let mut images = Images {
             archive: archive.to_owned(),
@@ -103,15 +103,15 @@ impl Images {
         };
         let mut layers: HashMap<String, serde_json::Value> = HashMap::new();
         for image in saved {
-            let config = images.add(&file, section(&image.config)?, CONFIG)?;
+            let config = images.add_blob(&file, section(&image.config)?, CONFIG)?;
             let mut descriptors = Vec::new();
             for layer in image.layers {
-                let known = match layers.get(&layer) {
-                    Some(known) => known.clone(),
-                    None => images.add(&file, section(&layer)?, LAYER)?,
+                let descriptor = match layers.get(&layer) {
+                    Some(descriptor) => descriptor.clone(),
+                    None => images.add_blob(&file, section(&layer)?, LAYER)?,
                 };
-                descriptors.push(known.clone());
-                layers.insert(layer, known);
+                descriptors.push(descriptor.clone());
+                layers.insert(layer, descriptor);
             }
             let manifest = json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": descriptors});
             let manifest = Bytes::from(manifest.to_string());
@@ -134,20 +134,22 @@ impl Images {
     }
 
     /// Adds a part of the archive, and returns its descriptor.
-    fn add(
+    fn add_blob(
         &mut self,
         file: &File,
         section: Section,
         media_type: &str,
     ) -> Result<serde_json::Value> {
         let mut magic = Vec::new();
-        read(file, section)?.take(2).read_to_end(&mut magic)?;
+        section_reader(file, section)?
+            .take(2)
+            .read_to_end(&mut magic)?;
         let compression = if media_type == LAYER && magic == GZIP_MAGIC {
             "+gzip"
         } else {
             ""
         };
-        let digest = digest(read(file, section)?)?;
+        let digest = digest(section_reader(file, section)?)?;
         self.blobs.insert(digest.clone(), Blob::InArchive(section));
         Ok(
             json!({"mediaType": format!("{media_type}{compression}"), "digest": digest, "size": section.bytes}),
@@ -155,7 +157,7 @@ impl Images {
     }
 }
 
-fn read(mut file: &File, section: Section) -> Result<impl Read> {
+fn section_reader(mut file: &File, section: Section) -> Result<impl Read> {
     file.seek(SeekFrom::Start(section.offset))?;
     Ok(file.take(section.bytes))
 }
@@ -207,7 +209,7 @@ impl Registry {
                 let state = served.clone();
                 let service = service_fn(move |request| {
                     let state = state.clone();
-                    async move { answer(&state, &request) }
+                    async move { handle_request(&state, &request) }
                 });
                 let server = hyper::server::conn::http1::Builder::new();
                 // Errors of single connections, such as a client disconnect, are ignored.
@@ -246,11 +248,11 @@ impl Drop for Registry {
     }
 }
 
-fn answer(state: &RegistryState, request: &Request<Incoming>) -> Result<Response<Body>> {
+fn handle_request(state: &RegistryState, request: &Request<Incoming>) -> Result<Response<Body>> {
     let expected = state.authorization.lock().clone();
-    let stated = request.headers().get(header::AUTHORIZATION);
+    let presented = request.headers().get(header::AUTHORIZATION);
     if expected.is_some()
-        && expected.as_deref().map(str::as_bytes) != stated.map(HeaderValue::as_bytes)
+        && expected.as_deref().map(str::as_bytes) != presented.map(HeaderValue::as_bytes)
     {
         let refusal = Response::builder()
             .status(StatusCode::UNAUTHORIZED)
@@ -258,7 +260,7 @@ fn answer(state: &RegistryState, request: &Request<Incoming>) -> Result<Response
         return Ok(refusal.body(empty())?);
     }
     let path = request.uri().path();
-    let Some((digest, blob)) = find(&state.images, path) else {
+    let Some((digest, blob)) = find_blob(&state.images, path) else {
         let status = if path == "/v2/" {
             StatusCode::OK
         } else {
@@ -286,7 +288,7 @@ fn answer(state: &RegistryState, request: &Request<Incoming>) -> Result<Response
 }
 
 /// The digest and content for `/v2/REPOSITORY/manifests/TAG|DIGEST` or `/v2/REPOSITORY/blobs/DIGEST`.
-fn find<'a>(images: &'a Images, path: &'a str) -> Option<(&'a str, &'a Blob)> {
+fn find_blob<'a>(images: &'a Images, path: &'a str) -> Option<(&'a str, &'a Blob)> {
     let (path, reference) = path.strip_prefix("/v2/")?.rsplit_once('/')?;
     let (repository, kind) = path.rsplit_once('/')?;
     let digest: &str = if kind == "manifests" && !reference.contains(':') {
@@ -304,26 +306,29 @@ fn empty() -> Body {
 fn stream_section(archive: &Path, section: Section, truncates_blobs: bool) -> Result<Body> {
     let mut file = File::open(archive)?;
     file.seek(SeekFrom::Start(section.offset))?;
-    let end = if truncates_blobs {
+    let truncate_at_remaining = if truncates_blobs {
         section.bytes / 2
     } else {
         0
     };
-    let chunks = stream::unfold((file, section.bytes), move |(mut file, left)| async move {
-        if left == 0 {
-            return None;
-        }
-        if left <= end {
-            let error = std::io::Error::other("the registry truncates the blob");
-            return Some((Err(error), (file, 0)));
-        }
-        let wanted = left.min(CHUNK_BYTES as u64);
-        let mut chunk = vec![0; usize::try_from(wanted).unwrap_or(CHUNK_BYTES)];
-        let read = file.read_exact(&mut chunk);
-        Some((
-            read.map(|()| Frame::data(chunk.into())),
-            (file, left - wanted),
-        ))
-    });
+    let chunks = stream::unfold(
+        (file, section.bytes),
+        move |(mut file, remaining)| async move {
+            if remaining == 0 {
+                return None;
+            }
+            if remaining <= truncate_at_remaining {
+                let error = std::io::Error::other("the registry truncates the blob");
+                return Some((Err(error), (file, 0)));
+            }
+            let chunk_bytes = remaining.min(CHUNK_BYTES as u64);
+            let mut chunk = vec![0; usize::try_from(chunk_bytes).unwrap_or(CHUNK_BYTES)];
+            let read = file.read_exact(&mut chunk);
+            Some((
+                read.map(|()| Frame::data(chunk.into())),
+                (file, remaining - chunk_bytes),
+            ))
+        },
+    );
     Ok(BodyExt::boxed(StreamBody::new(chunks)))
 }

@@ -38,9 +38,9 @@ impl TestWorker {
 
     /// The parent cgroup of the worker's pods. All nodes share the machine's cgroup hierarchy.
     pub fn cgroup_root(&self) -> String {
-        let own = self.path("");
-        let own = own.file_name().map(|n| n.to_string_lossy().to_lowercase());
-        format!("/{}", own.unwrap_or_default())
+        let dir = self.path("");
+        let dir = dir.file_name().map(|n| n.to_string_lossy().to_lowercase());
+        format!("/{}", dir.unwrap_or_default())
     }
 
     /// Starts `kontiki ARGS` and waits until the node renews its Lease and is Ready; returns how long that took.
@@ -52,7 +52,7 @@ impl TestWorker {
         let before = lease_renew_time(master, &name)?;
         let start = Instant::now();
         self.spawn(args)?;
-        self.wait(START_DEADLINE, || {
+        self.wait_until(START_DEADLINE, || {
             ensure!(
                 lease_renew_time(master, &name)? != before,
                 "its Lease is not renewed"

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::history::{
-    Call, Change, Event, History, Operation, Outcome, Segment, Version, WatchHistory,
+    Call, Event, EventType, History, Operation, Outcome, Segment, Version, WatchHistory,
 };
 
 /// The namespace of the workload's objects.
@@ -34,7 +34,7 @@ const NAMESPACE: &str = "faults";
 const PREFIX: &str = "f-";
 /// How long a set of objects is used. Then new ones follow, so that the history of each object stays short enough to be
 /// checked.
-const PERIOD: Duration = Duration::from_secs(20);
+const KEY_SET_LIFETIME: Duration = Duration::from_secs(20);
 /// Objects in a set. With few of them, clients conflict often.
 const KEYS: u64 = 6;
 /// Writers at each master.
@@ -73,7 +73,7 @@ struct Metadata {
 }
 
 impl Object {
-    fn read(bytes: &[u8]) -> Result<(String, Version)> {
+    fn parse(bytes: &[u8]) -> Result<(String, Version)> {
         let o: Object = serde_json::from_slice(bytes)?;
         let version = Version {
             value: o
@@ -100,9 +100,9 @@ struct WorkloadState {
     started: Instant,
     seed: u64,
     masters: Vec<(String, RestClient)>,
-    values: AtomicU64,
+    next_value: AtomicU64,
     operations: Mutex<Vec<Operation>>,
-    watched: Vec<Mutex<WatchHistory>>,
+    watch_histories: Vec<Mutex<WatchHistory>>,
     /// Responses other than successes and failed preconditions, counted by their text.
     unexpected: Mutex<BTreeMap<String, u64>>,
     stop: watch::Sender<StopLevel>,
@@ -112,14 +112,14 @@ struct WorkloadState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum StopLevel {
     None,
-    Callers,
+    ReadersAndWriters,
     All,
 }
 
 /// The running clients.
 pub struct Workload {
     state: Arc<WorkloadState>,
-    callers: JoinSet<()>,
+    readers_and_writers: JoinSet<()>,
     watchers: JoinSet<()>,
 }
 
@@ -147,26 +147,26 @@ impl Workload {
             started: Instant::now(),
             seed,
             masters,
-            values: AtomicU64::new(1),
+            next_value: AtomicU64::new(1),
             operations: Mutex::default(),
-            watched: (0..count * WATCHERS).map(|_| Mutex::default()).collect(),
+            watch_histories: (0..count * WATCHERS).map(|_| Mutex::default()).collect(),
             unexpected: Mutex::default(),
             stop: watch::Sender::new(StopLevel::None),
         });
         state.create_namespace().await?;
         let (mut callers, mut watchers) = (JoinSet::new(), JoinSet::new());
         for n in 0..count * WATCHERS {
-            watchers.spawn(state.clone().watch(n));
+            watchers.spawn(state.clone().run_watcher(n));
         }
         for n in 0..count * WRITERS {
-            callers.spawn(state.clone().write(n));
+            callers.spawn(state.clone().run_writer(n));
         }
         for n in 0..count * READERS {
-            callers.spawn(state.clone().read(n));
+            callers.spawn(state.clone().run_reader(n));
         }
         Ok(Workload {
             state,
-            callers,
+            readers_and_writers: callers,
             watchers,
         })
     }
@@ -184,13 +184,13 @@ impl Workload {
         let object = serde_json::json!({"metadata": {"name": BALLAST}, "data": {"ballast": data}})
             .to_string();
         let collection = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
-        let one = WorkloadState::path(BALLAST);
+        let ballast_path = WorkloadState::path(BALLAST);
         let mut masters = (0..self.state.masters.len()).cycle();
         while Instant::now() < end {
             let master = masters.next().expect("a cluster has masters");
             let put = self
                 .state
-                .call(master, Method::PUT, &one, object.clone())
+                .call(master, Method::PUT, &ballast_path, object.clone())
                 .await;
             if put.is_err_and(|e| e.is_not_found()) {
                 // The object may not exist yet. Creating it may fail, as the disks fill.
@@ -198,7 +198,7 @@ impl Workload {
                     .state
                     .call(master, Method::POST, &collection, object.clone())
                     .await;
-                let is_invalid = |e: &CallError| e.refusal().is_some_and(|e| e.code() == 422);
+                let is_invalid = |e: &CallError| e.api_error().is_some_and(|e| e.code() == 422);
                 assert!(
                     !created.is_err_and(|e| is_invalid(&e)),
                     "the ballast is not a valid object, so no disk fills"
@@ -208,7 +208,7 @@ impl Workload {
     }
 
     /// The times of the writes that were acknowledged since `from_ns`, in order.
-    pub fn writes_since(&self, from_ns: u64) -> Vec<u64> {
+    pub fn write_times_since(&self, from_ns: u64) -> Vec<u64> {
         let operations = self.state.operations.lock();
         let mut ends: Vec<u64> = operations
             .iter()
@@ -221,7 +221,7 @@ impl Workload {
     }
 
     /// Responses other than successes and failed preconditions, with their counts.
-    pub fn unexpected_answers(&self) -> BTreeMap<String, u64> {
+    pub fn unexpected_responses(&self) -> BTreeMap<String, u64> {
         self.state.unexpected.lock().clone()
     }
 
@@ -230,17 +230,17 @@ impl Workload {
     ///
     /// # Errors
     /// The cluster does not respond, or a client panicked.
-    pub async fn end(mut self) -> Result<History> {
+    pub async fn finish(mut self) -> Result<History> {
         let state = self.state.clone();
-        state.stop.send_replace(StopLevel::Callers);
-        while let Some(ended) = self.callers.join_next().await {
+        state.stop.send_replace(StopLevel::ReadersAndWriters);
+        while let Some(ended) = self.readers_and_writers.join_next().await {
             ended.context("a client panicked")?;
         }
         // Every watcher has to receive the event of this write.
         let last_revision = state.write_last().await?;
         let end = Instant::now() + HEALTHY_TIMEOUT;
         let behind = || {
-            state.watched.iter().any(|w| {
+            state.watch_histories.iter().any(|w| {
                 w.lock()
                     .segments
                     .last()
@@ -257,7 +257,11 @@ impl Workload {
         let last = state.list_final().await?;
         Ok(History {
             operations: std::mem::take(&mut *state.operations.lock()),
-            watched: state.watched.iter().map(|w| w.lock().clone()).collect(),
+            watched: state
+                .watch_histories
+                .iter()
+                .map(|w| w.lock().clone())
+                .collect(),
             last,
             last_revision,
         })
@@ -269,16 +273,16 @@ impl WorkloadState {
         u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    fn stopped(&self, at: StopLevel) -> bool {
+    fn should_stop(&self, at: StopLevel) -> bool {
         *self.stop.borrow() >= at
     }
 
-    fn random(&self, kind: u64, n: usize) -> StdRng {
+    fn new_rng(&self, kind: u64, n: usize) -> StdRng {
         StdRng::seed_from_u64(self.seed ^ (kind << 32) ^ n as u64)
     }
 
-    fn key(&self, random: &mut StdRng) -> String {
-        let period = self.started.elapsed().as_secs() / PERIOD.as_secs();
+    fn random_key(&self, random: &mut StdRng) -> String {
+        let period = self.started.elapsed().as_secs() / KEY_SET_LIFETIME.as_secs();
         format!("{PREFIX}{period}-{}", random.random_range(0..KEYS))
     }
 
@@ -295,19 +299,20 @@ impl WorkloadState {
         path: &str,
         body: String,
     ) -> Result<Bytes, CallError> {
-        let call = self.masters[master]
-            .1
-            .raw(method, path, "application/json", Bytes::from(body));
+        let call =
+            self.masters[master]
+                .1
+                .request_raw(method, path, "application/json", Bytes::from(body));
         match tokio::time::timeout(CALL_TIMEOUT, call).await {
             Ok(result) => result.map(|a| a.body),
             Err(_) => Err(CallError::Unavailable {
                 reason: "no answer in time".into(),
-                maybe_done: true,
+                maybe_executed: true,
             }),
         }
     }
 
-    fn note(&self, e: &CallError) {
+    fn count_unexpected(&self, e: &CallError) {
         let text = match e {
             CallError::Refused(e) => format!("{} {}", e.code(), e),
             CallError::Unavailable { .. } => "no answer".to_owned(),
@@ -340,16 +345,16 @@ impl WorkloadState {
             .call(master, Method::GET, &Self::path(key), String::new())
             .await
         {
-            Ok(body) => match Object::read(&body) {
+            Ok(body) => match Object::parse(&body) {
                 Ok((_, version)) => Some(version),
                 Err(e) => {
-                    self.note(&CallError::Malformed(e.to_string()));
+                    self.count_unexpected(&CallError::Malformed(e.to_string()));
                     return None;
                 }
             },
             Err(e) if e.is_not_found() => None,
             Err(e) => {
-                self.note(&e);
+                self.count_unexpected(&e);
                 return None;
             }
         };
@@ -357,11 +362,11 @@ impl WorkloadState {
         Some(observed)
     }
 
-    async fn read(self: Arc<Self>, n: usize) {
+    async fn run_reader(self: Arc<Self>, n: usize) {
         let (client, master) = (format!("reader-{n}"), n % self.masters.len());
-        let mut random = self.random(1, n);
-        while !self.stopped(StopLevel::Callers) {
-            let key = self.key(&mut random);
+        let mut random = self.new_rng(1, n);
+        while !self.should_stop(StopLevel::ReadersAndWriters) {
+            let key = self.random_key(&mut random);
             if self.read_key(&client, master, &key).await.is_none() {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
@@ -369,15 +374,16 @@ impl WorkloadState {
         }
     }
 
-    async fn write(self: Arc<Self>, n: usize) {
+    async fn run_writer(self: Arc<Self>, n: usize) {
         let (client, master) = (format!("writer-{n}"), n % self.masters.len());
-        let mut random = self.random(2, n);
-        while !self.stopped(StopLevel::Callers) {
-            let key = self.key(&mut random);
+        let mut random = self.new_rng(2, n);
+        while !self.should_stop(StopLevel::ReadersAndWriters) {
+            let key = self.random_key(&mut random);
             match self.read_key(&client, master, &key).await {
                 Some(observed) => {
                     let delete = random.random_ratio(1, 8);
-                    self.change(&client, master, &key, observed, delete).await;
+                    self.conditional_write(&client, master, &key, observed, delete)
+                        .await;
                 }
                 None => tokio::time::sleep(RETRY_DELAY).await,
             }
@@ -387,7 +393,7 @@ impl WorkloadState {
 
     /// Writes or deletes a key, on the condition that it has not changed since `observed` was read, and records the
     /// attempt.
-    async fn change(
+    async fn conditional_write(
         &self,
         client: &str,
         master: usize,
@@ -395,7 +401,7 @@ impl WorkloadState {
         observed: Option<Version>,
         delete: bool,
     ) {
-        let value = self.values.fetch_add(1, Ordering::Relaxed);
+        let value = self.next_value.fetch_add(1, Ordering::Relaxed);
         let path = Self::path(key);
         let collection = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
         let (method, path, body) = match observed {
@@ -410,7 +416,7 @@ impl WorkloadState {
         let answer = self.call(master, method, path, body).await;
         let outcome = match &answer {
             Ok(body) => Outcome::Done(
-                Object::read(body)
+                Object::parse(body)
                     .ok()
                     .map(|(_, v)| v.revision)
                     .filter(|_| !(delete && observed.is_some())),
@@ -419,7 +425,7 @@ impl WorkloadState {
                 Outcome::Refused
             }
             Err(e) => {
-                self.note(e);
+                self.count_unexpected(e);
                 Outcome::Unknown
             }
         };
@@ -442,14 +448,14 @@ impl WorkloadState {
     }
 
     /// Watches one master after another, each from where the previous watch ended.
-    async fn watch(self: Arc<Self>, n: usize) {
-        let mut random = self.random(3, n);
+    async fn run_watcher(self: Arc<Self>, n: usize) {
+        let mut random = self.new_rng(3, n);
         let mut stop = self.stop.subscribe();
-        self.watched[n].lock().name = format!("watcher-{n}");
+        self.watch_histories[n].lock().name = format!("watcher-{n}");
         let (mut master, mut refusals) = (n % self.masters.len(), 0);
-        while !self.stopped(StopLevel::All) {
-            let began = self.watched[n].lock().segments.last().map(|s| s.to);
-            let from = match began {
+        while !self.should_stop(StopLevel::All) {
+            let last_revision = self.watch_histories[n].lock().segments.last().map(|s| s.to);
+            let from = match last_revision {
                 // A new list is only needed when no master can continue the watch.
                 Some(from) if refusals < self.masters.len() => from,
                 _ => match self.list(master).await {
@@ -460,7 +466,7 @@ impl WorkloadState {
                             to: revision,
                             events: Vec::new(),
                         };
-                        self.watched[n].lock().segments.push(segment);
+                        self.watch_histories[n].lock().segments.push(segment);
                         revision
                     }
                     Err(_) => {
@@ -473,11 +479,11 @@ impl WorkloadState {
             let duration =
                 Duration::from_millis(random.random_range(WATCH_MS_MAX / 4..=WATCH_MS_MAX));
             let expired = tokio::select! {
-                expired = self.watch_at(n, master, from) => expired,
+                expired = self.watch_master(n, master, from) => expired,
                 () = tokio::time::sleep(duration) => false,
                 _ = stop.wait_for(|s| *s == StopLevel::All) => false,
             };
-            let mut w = self.watched[n].lock();
+            let mut w = self.watch_histories[n].lock();
             w.resumed += 1;
             if expired {
                 w.expired += 1;
@@ -491,7 +497,7 @@ impl WorkloadState {
     }
 
     /// Watches one master until the watch ends. True if the revision has expired there.
-    async fn watch_at(&self, n: usize, master: usize, from: u64) -> bool {
+    async fn watch_master(&self, n: usize, master: usize, from: u64) -> bool {
         let params = WatchParams {
             namespace: NAMESPACE.to_owned(),
             resource_version: from.to_string(),
@@ -504,7 +510,7 @@ impl WorkloadState {
         {
             Ok(events) => events,
             Err(e) => {
-                let expired = e.refusal().is_some_and(|r| r.reason() == Reason::Expired);
+                let expired = e.api_error().is_some_and(|r| r.reason() == Reason::Expired);
                 if !expired {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -513,9 +519,9 @@ impl WorkloadState {
         };
         while let Some(event) = events.next().await {
             let (change, bytes) = match event {
-                WatchEvent::Added(b) => (Change::Added, b),
-                WatchEvent::Modified(b) => (Change::Modified, b),
-                WatchEvent::Deleted(b) => (Change::Deleted, b),
+                WatchEvent::Added(b) => (EventType::Added, b),
+                WatchEvent::Modified(b) => (EventType::Modified, b),
+                WatchEvent::Deleted(b) => (EventType::Deleted, b),
                 WatchEvent::Bookmark(revision) => {
                     let revision = revision.parse().unwrap_or(0);
                     self.update_segment(n, |s| s.to = s.to.max(revision));
@@ -523,7 +529,7 @@ impl WorkloadState {
                 }
                 WatchEvent::Error(e) => return e.reason() == Reason::Expired,
             };
-            match Object::read(&bytes) {
+            match Object::parse(&bytes) {
                 Ok((key, v)) if key.starts_with(PREFIX) => self.update_segment(n, |s| {
                     s.to = s.to.max(v.revision);
                     s.events.push(Event {
@@ -540,9 +546,9 @@ impl WorkloadState {
         false
     }
 
-    fn update_segment(&self, n: usize, take: impl FnOnce(&mut Segment)) {
-        if let Some(segment) = self.watched[n].lock().segments.last_mut() {
-            take(segment);
+    fn update_segment(&self, n: usize, update: impl FnOnce(&mut Segment)) {
+        if let Some(segment) = self.watch_histories[n].lock().segments.last_mut() {
+            update(segment);
         }
     }
 
@@ -554,7 +560,7 @@ impl WorkloadState {
         };
         let list = self.masters[master].1.list(known::configmaps(), params);
         let page = tokio::time::timeout(CALL_TIMEOUT, list).await??;
-        let objects = page.items.iter().filter_map(|i| Object::read(i).ok());
+        let objects = page.items.iter().filter_map(|i| Object::parse(i).ok());
         let objects = objects.filter(|(key, _)| key.starts_with(PREFIX)).collect();
         Ok((page.resource_version.parse()?, objects))
     }
@@ -579,14 +585,14 @@ impl WorkloadState {
         let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
         self.retry("the last write", async || {
             // Each attempt uses another name, because an unanswered attempt may have succeeded.
-            let value = self.values.fetch_add(1, Ordering::Relaxed);
+            let value = self.next_value.fetch_add(1, Ordering::Relaxed);
             let key = format!("{PREFIX}end-{value}");
             let start_ns = self.now_ns();
             let answer = self
                 .call(0, Method::POST, &path, object(&key, value, None))
                 .await;
             let outcome = match &answer {
-                Ok(body) => Outcome::Done(Some(Object::read(body)?.1.revision)),
+                Ok(body) => Outcome::Done(Some(Object::parse(body)?.1.revision)),
                 Err(_) => Outcome::Unknown,
             };
             self.record("end", 0, &key, Call::Create { value, outcome }, start_ns);

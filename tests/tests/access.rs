@@ -26,26 +26,26 @@ use serde_json::{Value, json};
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// A path under the master's directory, as text.
-fn file(master: &TestMaster, name: &str) -> String {
+fn path_string(master: &TestMaster, name: &str) -> String {
     master.path(name).display().to_string()
 }
 
 /// Generates a key for the user jane, has the cluster sign a certificate for it, and returns a
 /// kubeconfig.
-fn kubeconfig(master: &TestMaster) -> Result<String> {
+fn create_user_kubeconfig(master: &TestMaster) -> Result<String> {
     let (key, csr, cert) = (
-        file(master, "jane.key"),
-        file(master, "jane.csr"),
-        file(master, "jane.crt"),
+        path_string(master, "jane.key"),
+        path_string(master, "jane.csr"),
+        path_string(master, "jane.crt"),
     );
-    let kind = [
+    let key_args = [
         "-newkey",
         "ec",
         "-pkeyopt",
         "ec_paramgen_curve:prime256v1",
         "-nodes",
     ];
-    let who = [
+    let subject_args = [
         "-subj",
         "/O=developers/CN=jane",
         "-keyout",
@@ -53,7 +53,10 @@ fn kubeconfig(master: &TestMaster) -> Result<String> {
         "-out",
         &csr,
     ];
-    process::run("openssl", &[&["req", "-new"], &kind[..], &who].concat())?;
+    process::run(
+        "openssl",
+        &[&["req", "-new"], &key_args[..], &subject_args].concat(),
+    )?;
     let request = serde_json::json!({
         "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest", "metadata": {"name": "jane"},
         "spec": {"request": STANDARD.encode(std::fs::read(&csr)?), "signerName": "kubernetes.io/kube-apiserver-client",
@@ -70,7 +73,7 @@ fn kubeconfig(master: &TestMaster) -> Result<String> {
     })?;
     std::fs::write(&cert, STANDARD.decode(issued)?)?;
 
-    let config = file(master, "jane.kubeconfig");
+    let config = path_string(master, "jane.kubeconfig");
     let set = |args: &[&str]| {
         process::run(
             "kubectl",
@@ -79,7 +82,7 @@ fn kubeconfig(master: &TestMaster) -> Result<String> {
     };
     let (server, ca) = (
         format!("https://{}", master.endpoint()),
-        file(master, "config/pki/ca.crt"),
+        path_string(master, "config/pki/ca.crt"),
     );
     let authority = ["--certificate-authority", &ca, "--embed-certs"];
     set(&[
@@ -87,14 +90,14 @@ fn kubeconfig(master: &TestMaster) -> Result<String> {
         &authority[..],
     ]
     .concat())?;
-    let own = [
+    let credential_args = [
         "--client-certificate",
         &cert,
         "--client-key",
         &key,
         "--embed-certs",
     ];
-    set(&[&["set-credentials", "jane"], &own[..]].concat())?;
+    set(&[&["set-credentials", "jane"], &credential_args[..]].concat())?;
     set(&[
         "set-context",
         "jane",
@@ -112,11 +115,11 @@ fn kubeconfig(master: &TestMaster) -> Result<String> {
 #[test]
 fn a_user_has_the_permissions_of_the_role_bindings() -> Result<()> {
     let _host = TestHost::enter()?;
-    let mut master = TestMaster::new(&process::kontiki()?, 1)?;
+    let mut master = TestMaster::new(&process::kontiki_path()?, 1)?;
     master.start(&["server", "--controllers", "*"])?;
     master.kubectl(&["create", "namespace", "shop"])?;
-    let config = kubeconfig(&master)?;
-    let cache = file(&master, "kubectl-jane");
+    let config = create_user_kubeconfig(&master)?;
+    let cache = path_string(&master, "kubectl-jane");
     let jane = |args: &[&str]| {
         let credentials = ["--kubeconfig", &config, "--cache-dir", &cache];
         let out = process::output("kubectl", &[&credentials[..], args].concat())?;
@@ -146,14 +149,17 @@ fn a_user_has_the_permissions_of_the_role_bindings() -> Result<()> {
     jane(&["create", "configmap", "prices", "--from-literal", "boat=1"])?;
     let list = jane(&["get", "configmap", "prices", "-o", "name"])?;
     ensure!(list == "configmap/prices", "{list}");
-    for (asked, answer) in [
+    for (can_i_args, answer) in [
         (&["list", "secrets"][..], "yes"),
         (&["list", "secrets", "--namespace", "kube-system"], "no"),
         (&["create", "roles.rbac.authorization.k8s.io"], "no"),
         (&["get", "nodes"], "no"),
     ] {
-        let output = jane(&[&["auth", "can-i"], asked].concat())?;
-        ensure!(output.lines().any(|l| l == answer), "{asked:?}: {output}");
+        let output = jane(&[&["auth", "can-i"], can_i_args].concat())?;
+        ensure!(
+            output.lines().any(|l| l == answer),
+            "{can_i_args:?}: {output}"
+        );
     }
     let all = jane(&["auth", "can-i", "--list"])?;
     ensure!(
@@ -161,7 +167,7 @@ fn a_user_has_the_permissions_of_the_role_bindings() -> Result<()> {
         "{all}"
     );
     ensure!(all.contains("configmaps"), "{all}");
-    let as_her = [
+    let impersonation = [
         "auth",
         "can-i",
         "delete",
@@ -170,10 +176,10 @@ fn a_user_has_the_permissions_of_the_role_bindings() -> Result<()> {
         "jane",
         "--namespace",
     ];
-    master.kubectl(&[&as_her[..], &["shop"]].concat())?;
+    master.kubectl(&[&impersonation[..], &["shop"]].concat())?;
     ensure!(
         master
-            .kubectl(&[&as_her[..], &["default"]].concat())
+            .kubectl(&[&impersonation[..], &["default"]].concat())
             .is_err()
     );
     Ok(())
@@ -181,7 +187,7 @@ fn a_user_has_the_permissions_of_the_role_bindings() -> Result<()> {
 
 /// The objects of two nodes: the running worker `w1`, and a node that exists only in the API.
 fn node_objects() -> String {
-    let of = |node: &str| {
+    let objects_of = |node: &str| {
         let metadata = json!({"name": node});
         let object = |version: &str, kind: &str, more: Value| {
             let mut object = json!({"apiVersion": version, "kind": kind, "metadata": metadata});
@@ -211,8 +217,8 @@ fn node_objects() -> String {
         "metadata": {"name": "w2", "namespace": "kube-node-lease"}, "spec": {"holderIdentity": "w2"}});
     let items: Vec<Value> = [node, lease]
         .into_iter()
-        .chain(of("w1"))
-        .chain(of("w2"))
+        .chain(objects_of("w1"))
+        .chain(objects_of("w2"))
         .collect();
     json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()
 }
@@ -220,7 +226,7 @@ fn node_objects() -> String {
 /// A request for the certificate of a node.
 fn signing_request(node: &str) -> Result<Value> {
     let profile = Profile::client(&format!("system:node:{node}"), "system:nodes");
-    let request = kontiki_pki::rotation::request(&profile)?.request_pem;
+    let request = kontiki_pki::rotation::generate_request(&profile)?.request_pem;
     Ok(json!({
         "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest", "metadata": {"generateName": "csr-"},
         "spec": {"request": STANDARD.encode(request), "signerName": "kubernetes.io/kube-apiserver-client-kubelet",
@@ -251,7 +257,7 @@ fn node_metrics_require_permission(master: &TestMaster, worker: &TestWorker) -> 
         "default:scraper",
     ];
     master.kubectl(&[&["create", "clusterrolebinding", "scraper"], &subject[..]].concat())?;
-    let ca = file(master, "config/pki/ca.crt");
+    let ca = path_string(master, "config/pki/ca.crt");
     let get = |token: &str, path: &str| {
         let header = format!("Authorization: Bearer {token}");
         let url = format!("https://{}:10250{path}", worker.address());
@@ -306,14 +312,14 @@ fn node_metrics_require_permission(master: &TestMaster, worker: &TestWorker) -> 
 #[test]
 fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
     let _host = TestHost::enter()?;
-    let program = process::kontiki()?;
+    let program = process::kontiki_path()?;
     let mut master = TestMaster::new(&program, 1)?;
     master.start(&["server", "--controllers", "*"])?;
     let line = master.kontiki(&["token", "create", "--print-join-command"])?;
     let line: Vec<&str> = line.split_whitespace().skip(1).collect();
     let mut w = TestWorker::new(&program, 1)?;
     w.start(&line, &master)?;
-    let all = file(&master, "node-objects.json");
+    let all = path_string(&master, "node-objects.json");
     std::fs::write(&all, node_objects())?;
     master.kubectl(&["apply", "-f", &all])?;
 
@@ -328,7 +334,7 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
         ..Config::default()
     })?;
     let runtime = tokio::runtime::Runtime::new()?;
-    let may = |method: Method, path: &str, body: &Value| {
+    let is_allowed = |method: Method, path: &str, body: &Value| {
         let kind = match method {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
@@ -337,7 +343,7 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
             Value::Null => Bytes::new(),
             body => body.to_string().into(),
         };
-        match runtime.block_on(worker.raw(method.clone(), path, kind, body)) {
+        match runtime.block_on(worker.request_raw(method.clone(), path, kind, body)) {
             Ok(_) => Ok(true),
             Err(CallError::Refused(e)) if e.reason() == Reason::Forbidden => Ok(false),
             Err(e) => Err(e).with_context(|| format!("{method} {path}")),
@@ -345,20 +351,20 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
     };
 
     // Each request is sent for the worker's own object and for the other node's object.
-    let (nothing, label) = (Value::Null, json!({"metadata": {"labels": {"a": "b"}}}));
+    let (no_body, label) = (Value::Null, json!({"metadata": {"labels": {"a": "b"}}}));
     let status = json!({"status": {"message": "by its node"}});
     let (pods, leases) = (
         "/api/v1/namespaces/default/pods",
         "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases",
     );
     let requests = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-    for (node, own) in [("w1", true), ("w2", false)] {
+    for (node, is_own_node) in [("w1", true), ("w2", false)] {
         let in_default = |plural: &str| format!("/api/v1/namespaces/default/{plural}/{node}");
         let token = format!("{}/token", in_default("serviceaccounts"));
         for (method, path, body) in [
-            (Method::GET, in_default("secrets"), &nothing),
-            (Method::GET, in_default("configmaps"), &nothing),
-            (Method::GET, in_default("pods"), &nothing),
+            (Method::GET, in_default("secrets"), &no_body),
+            (Method::GET, in_default("configmaps"), &no_body),
+            (Method::GET, in_default("pods"), &no_body),
             (Method::PATCH, format!("{pods}/{node}/status"), &status),
             (Method::POST, token, &token_request(&master, node)?),
             (Method::PATCH, format!("/api/v1/nodes/{node}"), &label),
@@ -369,16 +375,19 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
             ),
             (Method::PATCH, format!("{leases}/{node}"), &label),
             (Method::POST, requests.to_owned(), &signing_request(node)?),
-            (Method::DELETE, format!("{pods}/{node}"), &nothing),
+            (Method::DELETE, format!("{pods}/{node}"), &no_body),
         ] {
-            let taken = may(method.clone(), &path, body)?;
-            ensure!(taken == own, "{method} {path} of {node}: {taken}");
+            let allowed = is_allowed(method.clone(), &path, body)?;
+            ensure!(
+                allowed == is_own_node,
+                "{method} {path} of {node}: {allowed}"
+            );
         }
     }
 
     // A worker may list all pods, because network policies select pods on all nodes.
     ensure!(
-        may(Method::GET, "/api/v1/pods", &nothing)?,
+        is_allowed(Method::GET, "/api/v1/pods", &no_body)?,
         "a node reads all pods"
     );
 
@@ -394,19 +403,19 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
     let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
     for (method, path, body) in [
-        (Method::GET, "/api/v1/secrets", &nothing),
-        (Method::GET, "/api/v1/namespaces/default/secrets", &nothing),
+        (Method::GET, "/api/v1/secrets", &no_body),
+        (Method::GET, "/api/v1/namespaces/default/secrets", &no_body),
         (
             Method::GET,
             "/api/v1/namespaces/kube-system/secrets",
-            &nothing,
+            &no_body,
         ),
         (
             Method::GET,
             "/api/v1/namespaces/default/pods/w2/log",
-            &nothing,
+            &no_body,
         ),
-        (Method::GET, "/api/v1/nodes/w2/proxy/pods", &nothing),
+        (Method::GET, "/api/v1/nodes/w2/proxy/pods", &no_body),
         (
             Method::PATCH,
             "/api/v1/namespaces/default/secrets/w1",
@@ -418,7 +427,7 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
             &label,
         ),
         (Method::PATCH, "/api/v1/nodes/w1", &trusted),
-        (Method::DELETE, "/api/v1/nodes/w2", &nothing),
+        (Method::DELETE, "/api/v1/nodes/w2", &no_body),
         (Method::POST, pods, &pod),
         (
             Method::POST,
@@ -426,11 +435,11 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
             &unbound,
         ),
         (Method::POST, bindings, &role),
-        (Method::GET, "/kontiki/v1/members", &nothing),
-        (Method::GET, "/kontiki/v1/snapshot", &nothing),
+        (Method::GET, "/kontiki/v1/members", &no_body),
+        (Method::GET, "/kontiki/v1/snapshot", &no_body),
         (Method::POST, "/kontiki/v1/servers", &json!({})),
     ] {
-        ensure!(!may(method.clone(), path, body)?, "{method} {path}");
+        ensure!(!is_allowed(method.clone(), path, body)?, "{method} {path}");
     }
     Ok(())
 }

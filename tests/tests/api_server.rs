@@ -18,9 +18,9 @@ use serde_json::json;
 
 const WATCH_DEADLINE: Duration = Duration::from_secs(10);
 
-fn server() -> Result<(TestHost, TestNode)> {
+fn start_server() -> Result<(TestHost, TestNode)> {
     let host = TestHost::enter()?;
-    let node = TestNode::start(&process::kontiki()?, Role::Server)?;
+    let node = TestNode::start(&process::kontiki_path()?, Role::Server)?;
     Ok((host, node))
 }
 
@@ -52,7 +52,7 @@ fn config_map(name: &str, value: &str) -> ConfigMap {
 
 #[test]
 fn objects_are_created_updated_watched_and_deleted() -> Result<()> {
-    let (_host, node) = server()?;
+    let (_host, node) = start_server()?;
     runtime()?.block_on(async {
         let maps: Api<ConfigMap> = Api::namespaced(client(&node).await?, "default");
         let version = maps.list(&ListParams::default()).await?.metadata.resource_version.context("the list has no resourceVersion")?;
@@ -98,8 +98,8 @@ fn objects_are_created_updated_watched_and_deleted() -> Result<()> {
 }
 
 #[test]
-fn pages_of_a_list_are_of_one_revision() -> Result<()> {
-    let (_host, node) = server()?;
+fn all_pages_of_a_list_have_the_same_revision() -> Result<()> {
+    let (_host, node) = start_server()?;
     runtime()?.block_on(async {
         let maps: Api<ConfigMap> = Api::namespaced(client(&node).await?, "default");
         for i in 0..25 {
@@ -129,7 +129,7 @@ fn pages_of_a_list_are_of_one_revision() -> Result<()> {
 
 #[test]
 fn acknowledged_writes_survive_sigkill() -> Result<()> {
-    let (_host, mut node) = server()?;
+    let (_host, mut node) = start_server()?;
     let runtime = runtime()?;
     let mut acknowledged = Vec::new();
     for round in 0..3 {
@@ -175,7 +175,7 @@ fn acknowledged_writes_survive_sigkill() -> Result<()> {
 
 #[test]
 fn pods_are_checked_and_defaulted() -> Result<()> {
-    let (_host, node) = server()?;
+    let (_host, node) = start_server()?;
     runtime()?.block_on(async {
         let pods: Api<Pod> = Api::namespaced(client(&node).await?, "default");
         let pod = |name: &str, image: &str| -> Result<Pod> {

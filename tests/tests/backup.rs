@@ -8,7 +8,7 @@ use kontiki_tests::process;
 use serde_json::Value;
 
 /// Runs an administrative command with a master's directories and address.
-fn run(master: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
+fn run_admin_command(master: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
     let (data, dir, pods) = (master.path("data"), master.path("run"), master.path("pods"));
     let paths = [data, dir, pods].map(|p| p.display().to_string());
     let mut all = args.to_vec();
@@ -31,8 +31,8 @@ fn run(master: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
     master.kontiki(&all)
 }
 
-fn refused(master: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
-    match run(master, address, args) {
+fn expect_refusal(master: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
+    match run_admin_command(master, address, args) {
         Ok(text) => anyhow::bail!("kontiki {}: unexpectedly succeeded: {text}", args.join(" ")),
         Err(e) => Ok(format!("{e:#}")),
     }
@@ -43,7 +43,7 @@ fn address(n: u8) -> String {
 }
 
 /// Creates objects of several kinds, and returns a service account token.
-fn fill(master: &TestMaster) -> Result<String> {
+fn create_test_objects(master: &TestMaster) -> Result<String> {
     master.kubectl(&["create", "namespace", "shop"])?;
     master.kubectl(&[
         "-n",
@@ -75,16 +75,16 @@ fn fill(master: &TestMaster) -> Result<String> {
     Ok(token.trim().to_owned())
 }
 
-fn json(master: &TestMaster, path: &str) -> Result<Value> {
+fn get_json(master: &TestMaster, path: &str) -> Result<Value> {
     Ok(serde_json::from_str(
         &master.kubectl(&["get", "--raw", path])?,
     )?)
 }
 
-fn check(master: &TestMaster, token: &str) -> Result<()> {
-    let prices = json(master, "/api/v1/namespaces/shop/configmaps/prices")?;
+fn check_test_objects(master: &TestMaster, token: &str) -> Result<()> {
+    let prices = get_json(master, "/api/v1/namespaces/shop/configmaps/prices")?;
     ensure!(prices["data"]["apple"] == "1", "{prices}");
-    let till = json(master, "/api/v1/namespaces/shop/secrets/till")?;
+    let till = get_json(master, "/api/v1/namespaces/shop/secrets/till")?;
     ensure!(till["data"]["pin"] == "MTIzNA==", "{till}");
     // The old cluster signed the token; it is valid because the new cluster has the same key.
     let who = master.kubectl(&["auth", "whoami", "-o", "json", "--token", token])?;
@@ -107,7 +107,7 @@ fn check(master: &TestMaster, token: &str) -> Result<()> {
     Ok(())
 }
 
-fn version(list: &Value) -> Result<u64> {
+fn resource_version(list: &Value) -> Result<u64> {
     let text = list["metadata"]["resourceVersion"]
         .as_str()
         .context("the list has no resourceVersion")?;
@@ -115,7 +115,7 @@ fn version(list: &Value) -> Result<u64> {
 }
 
 /// A watch from a resourceVersion before the restore gets 410 Gone.
-fn check_gone(master: &TestMaster, version: u64) -> Result<()> {
+fn check_watch_expired(master: &TestMaster, version: u64) -> Result<()> {
     for old in [version, version + 500] {
         let path = format!("/api/v1/configmaps?watch=1&timeoutSeconds=2&resourceVersion={old}");
         let answer = master.kubectl(&["get", "--raw", &path]);
@@ -131,7 +131,7 @@ fn check_gone(master: &TestMaster, version: u64) -> Result<()> {
 /// Checks the endpoints of the Service `kubernetes`.
 fn check_endpoints(master: &TestMaster, address: &str) -> Result<()> {
     kontiki_tests::wait::until("the endpoints", std::time::Duration::from_secs(60), || {
-        let slice = json(
+        let slice = get_json(
             master,
             "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes",
         )?;
@@ -148,7 +148,7 @@ fn check_endpoints(master: &TestMaster, address: &str) -> Result<()> {
 
 #[test]
 fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()> {
-    let program = process::kontiki()?;
+    let program = process::kontiki_path()?;
     let _host = TestHost::enter()?;
     let mut old = TestMaster::new(&program, 1)?;
     old.start(&["server"])?;
@@ -157,16 +157,16 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
         old.stop()?;
         old.start(&["server"])?;
     }
-    let token = fill(&old)?;
-    let list = json(&old, "/api/v1/configmaps")?;
+    let token = create_test_objects(&old)?;
+    let list = get_json(&old, "/api/v1/configmaps")?;
     let file = old.path("saved.snapshot").display().to_string();
 
-    let output = run(&old, &address(1), &["snapshot", "save"])?;
+    let output = run_admin_command(&old, &address(1), &["snapshot", "save"])?;
     ensure!(output.contains("taken and checked"), "{output}");
-    run(&old, &address(1), &["snapshot", "save", "--output", &file])?;
+    run_admin_command(&old, &address(1), &["snapshot", "save", "--output", &file])?;
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&file)?.permissions());
     ensure!(mode & 0o777 == 0o600, "{mode:o}");
-    let listed = run(&old, &address(1), &["snapshot", "list"])?;
+    let listed = run_admin_command(&old, &address(1), &["snapshot", "list"])?;
     let line = listed.lines().nth(1).context("a snapshot")?;
     let name = line.split_whitespace().next().context("its name")?;
     ensure!(
@@ -175,20 +175,20 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     );
     let key = old.path("saved.key").display().to_string();
     std::fs::copy(old.path("config/pki/encryption.key"), &key)?;
-    let verified = run(&old, &address(1), &["snapshot", "verify", name])?;
+    let verified = run_admin_command(&old, &address(1), &["snapshot", "verify", name])?;
     ensure!(
         verified.contains("is whole") && verified.contains("CA and keys: yes"),
         "{verified}"
     );
 
     // Restore and recovery are refused while a node runs.
-    let e = refused(&old, &address(1), &["snapshot", "restore", &file])?;
+    let e = expect_refusal(&old, &address(1), &["snapshot", "restore", &file])?;
     ensure!(e.contains("a node is already running"), "{e}");
-    let e = refused(&old, &address(1), &["recover"])?;
+    let e = expect_refusal(&old, &address(1), &["recover"])?;
     ensure!(e.contains("a node is already running"), "{e}");
     old.stop()?;
     // A snapshot can be taken from the disk of a stopped node; a restore onto that disk is refused.
-    run(
+    run_admin_command(
         &old,
         &address(1),
         &[
@@ -199,7 +199,7 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
             &format!("{file}.offline"),
         ],
     )?;
-    let e = refused(&old, &address(1), &["snapshot", "restore", &file])?;
+    let e = expect_refusal(&old, &address(1), &["snapshot", "restore", &file])?;
     ensure!(e.contains("holds member"), "{e}");
 
     let mut new = TestMaster::new(&program, 2)?;
@@ -209,25 +209,26 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     bytes[middle] ^= 1;
     std::fs::write(&damaged, bytes)?;
     let restore = ["snapshot", "restore", "--encryption-key", &key];
-    let with = |more: &[&str]| refused(&new, &address(2), &[&restore, more].concat());
-    let e = refused(&new, &address(2), &["snapshot", "restore", &file])?;
+    let refused_restore =
+        |more: &[&str]| expect_refusal(&new, &address(2), &[&restore, more].concat());
+    let e = expect_refusal(&new, &address(2), &["snapshot", "restore", &file])?;
     ensure!(e.contains("the snapshot is encrypted with key"), "{e}");
-    let e = with(&[&damaged.display().to_string()])?;
+    let e = refused_restore(&[&damaged.display().to_string()])?;
     ensure!(e.contains("is damaged: frame"), "{e}");
     ensure!(!new.path("data/store").exists() && !new.path("config/pki").exists());
-    let e = with(&[&file, "--cluster-cidr", "10.50.0.0/16"])?;
+    let e = refused_restore(&[&file, "--cluster-cidr", "10.50.0.0/16"])?;
     ensure!(e.contains("clusterCidr is 10.244.0.0/16"), "{e}");
 
     old.wipe()?;
-    let output = run(&new, &address(2), &[&restore[..], &[&file]].concat())?;
+    let output = run_admin_command(&new, &address(2), &[&restore[..], &[&file]].concat())?;
     ensure!(output.contains("as the new cluster"), "{output}");
     new.start(&["server"])?;
-    check(&new, &token)?;
-    let relisted = json(&new, "/api/v1/configmaps")?;
-    ensure!(version(&relisted)? > version(&list)? + 1_000_000);
-    check_gone(&new, version(&list)?)?;
+    check_test_objects(&new, &token)?;
+    let relisted = get_json(&new, "/api/v1/configmaps")?;
+    ensure!(resource_version(&relisted)? > resource_version(&list)? + 1_000_000);
+    check_watch_expired(&new, resource_version(&list)?)?;
     check_endpoints(&new, &address(2))?;
-    let e = refused(&new, &address(2), &["snapshot", "restore", &file])?;
+    let e = expect_refusal(&new, &address(2), &["snapshot", "restore", &file])?;
     ensure!(e.contains("a node is already running"), "{e}");
     // The restored cluster accepts writes and can be restarted.
     new.kubectl(&[
@@ -240,14 +241,14 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     ])?;
     new.stop()?;
     new.start(&["server"])?;
-    check(&new, &token)?;
+    check_test_objects(&new, &token)?;
     new.kubectl(&["-n", "shop", "get", "configmap", "after"])?;
     Ok(())
 }
 
 #[test]
 fn snapshots_are_taken_on_schedule_and_old_ones_are_deleted() -> Result<()> {
-    let program = process::kontiki()?;
+    let program = process::kontiki_path()?;
     let _host = TestHost::enter()?;
     let mut master = TestMaster::new(&program, 1)?;
     master.start(&[
@@ -258,7 +259,7 @@ fn snapshots_are_taken_on_schedule_and_old_ones_are_deleted() -> Result<()> {
         "2",
     ])?;
     let names = || -> Result<Vec<String>> {
-        let text = run(&master, &address(1), &["snapshot", "list"])?;
+        let text = run_admin_command(&master, &address(1), &["snapshot", "list"])?;
         let names = text
             .lines()
             .skip(1)
@@ -306,33 +307,33 @@ fn join(first: &TestMaster, other: &mut TestMaster) -> Result<()> {
 
 #[test]
 fn the_last_master_is_recovered_and_others_join_it() -> Result<()> {
-    let program = process::kontiki()?;
+    let program = process::kontiki_path()?;
     let _host = TestHost::enter()?;
     let mut first = TestMaster::new(&program, 1)?;
     let mut second = TestMaster::new(&program, 2)?;
     let mut third = TestMaster::new(&program, 3)?;
     first.start(&["server"])?;
-    let token = fill(&first)?;
+    let token = create_test_objects(&first)?;
     join(&first, &mut second)?;
     join(&first, &mut third)?;
     first.wait_roles(&["voter", "voter", "voter"])?;
-    let list = json(&third, "/api/v1/configmaps")?;
+    let list = get_json(&third, "/api/v1/configmaps")?;
 
     // Recovery is refused while two masters answer.
     third.stop()?;
-    let e = refused(&third, &address(3), &["recover", "--others-are-lost"])?;
+    let e = expect_refusal(&third, &address(3), &["recover", "--others-are-lost"])?;
     ensure!(
         e.contains("the cluster works") && e.contains("answers with a quorum"),
         "{e}"
     );
     first.kill()?;
     second.kill()?;
-    let e = refused(&third, &address(3), &["recover"])?;
+    let e = expect_refusal(&third, &address(3), &["recover"])?;
     ensure!(
         e.contains("--others-are-lost") && e.contains("m1, m2"),
         "{e}"
     );
-    let output = run(&third, &address(3), &["recover", "--others-are-lost"])?;
+    let output = run_admin_command(&third, &address(3), &["recover", "--others-are-lost"])?;
     ensure!(
         output.contains("is now the only member of cluster"),
         "{output}"
@@ -340,8 +341,8 @@ fn the_last_master_is_recovered_and_others_join_it() -> Result<()> {
 
     third.start(&["server"])?;
     third.wait_members(&["m3 voter"])?;
-    check(&third, &token)?;
-    check_gone(&third, version(&list)?)?;
+    check_test_objects(&third, &token)?;
+    check_watch_expired(&third, resource_version(&list)?)?;
     check_endpoints(&third, &address(3))?;
     third.kubectl(&[
         "-n",
@@ -358,7 +359,7 @@ fn the_last_master_is_recovered_and_others_join_it() -> Result<()> {
     second.wipe()?;
     join(&third, &mut second)?;
     third.wait_roles(&["voter", "voter", "voter"])?;
-    check(&second, &token)?;
+    check_test_objects(&second, &token)?;
     second.kubectl(&["-n", "shop", "get", "configmap", "after"])?;
     Ok(())
 }

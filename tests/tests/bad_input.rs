@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kontiki_pki::{Ca, Profile, tls};
-use kontiki_tests::bench::http::Access;
+use kontiki_tests::bench::http::ApiClientConfig;
 use kontiki_tests::host::{self, TestHost};
 use kontiki_tests::node::{Role, TestNode};
 use kontiki_tests::{process, wait};
 
-fn server() -> Result<(TestHost, TestNode)> {
+fn start_server() -> Result<(TestHost, TestNode)> {
     let host = TestHost::enter()?;
-    let node = TestNode::start(&process::kontiki()?, Role::Server)?;
+    let node = TestNode::start(&process::kontiki_path()?, Role::Server)?;
     Ok((host, node))
 }
 
@@ -56,7 +56,7 @@ const GET_PODS: &str = "GET /api/v1/pods HTTP/1.1\r\nHost: x\r\nConnection: clos
 
 #[test]
 fn requests_without_a_credential_of_the_cluster_are_refused() -> Result<()> {
-    let (_host, node) = server()?;
+    let (_host, node) = start_server()?;
     let answer = request(&node, None, GET_PODS)?;
     ensure!(
         answer.starts_with("HTTP/1.1 403") && answer.contains("system:anonymous"),
@@ -98,7 +98,7 @@ fn requests_without_a_credential_of_the_cluster_are_refused() -> Result<()> {
 
 #[test]
 fn connections_of_clients_that_never_finish_are_closed() -> Result<()> {
-    let (_host, node) = server()?;
+    let (_host, node) = start_server()?;
     let before = open_files(node.pid())?;
     let mut idle = Vec::new();
     for i in 0..200 {
@@ -149,7 +149,7 @@ fn open_files(pid: u32) -> Result<usize> {
 
 #[test]
 fn malformed_requests_get_the_errors_of_upstream() -> Result<()> {
-    let (_host, node) = server()?;
+    let (_host, node) = start_server()?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -218,17 +218,17 @@ fn malformed_requests_get_the_errors_of_upstream() -> Result<()> {
         ),
     ];
     runtime.block_on(async {
-        let access = Access::from_kubeconfig(&node.kubeconfig())?;
-        for (method, path, body, code, words) in cases {
+        let access = ApiClientConfig::from_kubeconfig(&node.kubeconfig())?;
+        for (method, path, body, code, expected_text) in cases {
             let mut connection = access.connect().await?;
-            let shown = body.chars().take(60).collect::<String>();
+            let body_prefix = body.chars().take(60).collect::<String>();
             let e = match connection.call(method, &path, body.into()).await {
-                Ok(a) => anyhow::bail!("{method} {path} {shown}: accepted: {a:?}"),
+                Ok(a) => anyhow::bail!("{method} {path} {body_prefix}: accepted: {a:?}"),
                 Err(e) => e.to_string(),
             };
             ensure!(
-                e.contains(code) && e.contains(words),
-                "{method} {path} {shown}: {}",
+                e.contains(code) && e.contains(expected_text),
+                "{method} {path} {body_prefix}: {}",
                 e.chars().take(500).collect::<String>()
             );
         }
@@ -249,7 +249,7 @@ fn a_foreign_data_directory_is_refused_and_not_changed() -> Result<()> {
     std::fs::create_dir_all(&store)?;
     std::fs::write(store.join("foreign.db"), "precious")?;
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let out = Command::new(process::kontiki()?)
+    let out = Command::new(process::kontiki_path()?)
         .args(["server", "--controllers=", "--node-ip", "192.0.2.10"])
         .args([
             "--data-dir",

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kontiki_tests::bench::dns::question;
+use kontiki_tests::bench::dns::a_record_query;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::master::TestMaster;
 use kontiki_tests::worker::TestWorker;
@@ -33,7 +33,7 @@ fn look_up(name: &str) -> Result<()> {
         socket.set_read_timeout(Some(TIMEOUT))?;
         let mut answer = [0; 512];
         let received = socket
-            .send(&question(name))
+            .send(&a_record_query(name))
             .and_then(|_| socket.recv(&mut answer));
         last = match received {
             // Response code NOERROR, and at least one record.
@@ -48,17 +48,17 @@ fn look_up(name: &str) -> Result<()> {
 
 /// Clients that look a name up at a fixed interval.
 struct Clients {
-    ended: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     thread: JoinHandle<Result<Duration>>,
 }
 
 impl Clients {
     fn start() -> Clients {
         let ended = Arc::new(AtomicBool::new(false));
-        let until = ended.clone();
+        let thread_should_stop = ended.clone();
         let thread = std::thread::spawn(move || {
             let mut all = Vec::new();
-            while !until.load(Ordering::Relaxed) {
+            while !thread_should_stop.load(Ordering::Relaxed) {
                 all.push(std::thread::spawn(|| {
                     let begun = Instant::now();
                     look_up(NAME).map(|()| begun.elapsed())
@@ -71,13 +71,16 @@ impl Clients {
             }
             Ok(longest)
         });
-        Clients { ended, thread }
+        Clients {
+            should_stop: ended,
+            thread,
+        }
     }
 
     /// Stops the clients and returns the duration of the longest lookup. Fails if any lookup
     /// failed.
-    fn end(self) -> Result<Duration> {
-        self.ended.store(true, Ordering::Relaxed);
+    fn finish(self) -> Result<Duration> {
+        self.should_stop.store(true, Ordering::Relaxed);
         self.thread.join().ok().context("the clients panicked")?
     }
 }
@@ -85,7 +88,7 @@ impl Clients {
 #[test]
 fn no_look_up_fails_while_the_agent_restarts_and_without_masters() -> Result<()> {
     let _host = TestHost::enter()?;
-    let program = process::kontiki()?;
+    let program = process::kontiki_path()?;
     let mut master = TestMaster::new(&program, 1)?;
     master.start(&["server", "--controllers", "*"])?;
     let line = master.kontiki(&["token", "create", "--print-join-command"])?;
@@ -97,7 +100,7 @@ fn no_look_up_fails_while_the_agent_restarts_and_without_masters() -> Result<()>
     let clients = Clients::start();
     worker.kill()?;
     worker.start(&["agent"], &master)?;
-    let longest = clients.end()?;
+    let longest = clients.finish()?;
     // The limit allows one lost attempt, and one that waits until the node has synced the Services.
     ensure!(longest < TIMEOUT + Duration::from_secs(3), "{longest:?}");
 
@@ -112,6 +115,6 @@ fn no_look_up_fails_while_the_agent_restarts_and_without_masters() -> Result<()>
     wait::until("the node's DNS answers without a master", DEADLINE, || {
         look_up(NAME)
     })?;
-    clients.end()?;
+    clients.finish()?;
     Ok(())
 }

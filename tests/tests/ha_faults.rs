@@ -10,7 +10,7 @@ use kontiki_tests::history::{Call, History, Version};
 
 /// The faults that find the most bugs in little time. `make faults` injects all faults, for any
 /// length of time.
-const SHORT: [Fault; 7] = [
+const SHORT_RUN_FAULTS: [Fault; 7] = [
     Fault::KillLeader,
     Fault::RestartLeader,
     Fault::PauseLeader,
@@ -31,7 +31,7 @@ fn acknowledged_writes_survive_faults_and_watchers_receive_every_event_once() ->
         masters: 3,
         duration: Duration::from_secs(25),
         seed: u64::from(std::process::id()),
-        faults: SHORT.to_vec(),
+        faults: SHORT_RUN_FAULTS.to_vec(),
     };
     let report = run(&plan, &mut progress)?;
     progress(&report.summary());
@@ -60,7 +60,7 @@ fn acknowledged_writes_survive_faults_and_watchers_receive_every_event_once() ->
 
 /// Replaces the answer of a read by an earlier version, as a master that lags behind would answer.
 fn with_a_stale_read(mut history: History) -> Result<History> {
-    let of_key = |key: &str, before_ns: u64| -> Option<Version> {
+    let stale_version = |key: &str, before_ns: u64| -> Option<Version> {
         let mut earlier: Vec<_> = history
             .operations
             .iter()
@@ -81,7 +81,7 @@ fn with_a_stale_read(mut history: History) -> Result<History> {
         .enumerate()
         .rev()
         .find_map(|(n, o)| match o.call {
-            Call::Read(Some(_)) => Some((n, of_key(&o.key, o.start_ns)?)),
+            Call::Read(Some(_)) => Some((n, stale_version(&o.key, o.start_ns)?)),
             _ => None,
         })
         .context("no key was changed several times")?;

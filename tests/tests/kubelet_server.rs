@@ -32,7 +32,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const NODE_NAME: &str = "node1";
 const BUSYBOX: &str = "/bin/busybox";
 /// Small, so that the log is soon rotated.
@@ -49,7 +49,7 @@ impl PodLister for UnsyncedPods {
 }
 
 /// A containerd and the kubelet's server. Dropping it removes everything that it has created.
-struct TestNode {
+struct KubeletServerFixture {
     dir: tempfile::TempDir,
     containerd: ContainerdConfig,
     cgroup: String,
@@ -62,8 +62,8 @@ struct TestNode {
     _host: TestHost,
 }
 
-impl TestNode {
-    fn start() -> Result<TestNode> {
+impl KubeletServerFixture {
+    fn start() -> Result<KubeletServerFixture> {
         let host = TestHost::enter()?;
         let executor = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
@@ -78,7 +78,7 @@ impl TestNode {
         ))?;
         let runtime = executor.block_on(async { Runtime::new(&containerd.socket) });
         let tasks = Tasks::default();
-        let mut node = TestNode {
+        let mut node = KubeletServerFixture {
             dir,
             containerd,
             cgroup,
@@ -267,21 +267,23 @@ impl TestNode {
         let ws = self
             .websocket(&path, "v5.channel.k8s.io,v4.channel.k8s.io")
             .await?;
-        let (mut to, from) = ws.split();
+        let (mut sink, stream) = ws.split();
         let sending = async move {
             for message in input {
-                to.send(Message::binary(message)).await?;
+                sink.send(Message::binary(message)).await?;
             }
-            Ok::<_, anyhow::Error>(to)
+            Ok::<_, anyhow::Error>(sink)
         };
-        let (sent, output) =
-            tokio::join!(sending, tokio::time::timeout(WAIT_MAX, read_to_end(from)));
+        let (sent, output) = tokio::join!(
+            sending,
+            tokio::time::timeout(WAIT_TIMEOUT, read_to_end(stream))
+        );
         drop(sent?);
         output.context("the command does not end")?
     }
 }
 
-impl Drop for TestNode {
+impl Drop for KubeletServerFixture {
     fn drop(&mut self) {
         self.executor.block_on(async {
             self.tasks.stop().await;
@@ -289,7 +291,7 @@ impl Drop for TestNode {
         });
         let groups = KernelCgroups::default();
         // Killed processes leave their control group after a moment.
-        let deadline = Instant::now() + WAIT_MAX;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while kontiki_host::cgroups::Cgroups::remove(&groups, &self.cgroup).is_err()
             && Instant::now() < deadline
         {
@@ -306,12 +308,12 @@ struct ExecOutput {
     status: Value,
 }
 
-async fn read_to_end<S>(mut from: S) -> Result<ExecOutput>
+async fn read_to_end<S>(mut stream: S) -> Result<ExecOutput>
 where
     S: futures::Stream<Item = Result<Message, tokio_tungstenite::tungstenite::Error>> + Unpin,
 {
     let mut output = ExecOutput::default();
-    while let Some(message) = from.next().await {
+    while let Some(message) = stream.next().await {
         match message? {
             Message::Binary(b) => match b.split_first().context("a message has a channel")? {
                 (1, data) => output.stdout.extend_from_slice(data),
@@ -332,7 +334,7 @@ where
 
 #[test]
 fn the_kubelet_server_works_with_containerd() -> Result<()> {
-    let node = TestNode::start()?;
+    let node = KubeletServerFixture::start()?;
     node.executor.block_on(async {
         let web =
             format!("echo good day > /dev/shm/greeting; {BUSYBOX} httpd -p {WEB_PORT} -h /dev/shm");
@@ -351,15 +353,15 @@ fn the_kubelet_server_works_with_containerd() -> Result<()> {
             .exec("output=1", &["/bin/busybox", "true"], vec![])
             .await;
         ensure!(after_exit.is_err(), "a command ran in an exited container");
-        logs_are_followed_over_rotation(&node).await?;
+        logs_are_followed_across_rotation(&node).await?;
         // Idle connections without a client certificate are closed.
-        let ended = tokio::time::timeout(WAIT_MAX, idle.read(&mut [0; 1])).await?;
+        let ended = tokio::time::timeout(WAIT_TIMEOUT, idle.read(&mut [0; 1])).await?;
         ensure!(!matches!(ended, Ok(1..)), "{ended:?}");
         Ok(())
     })
 }
 
-async fn only_the_api_server_has_access(node: &TestNode) -> Result<()> {
+async fn only_the_api_server_has_access(node: &KubeletServerFixture) -> Result<()> {
     let other = node
         .ca
         .issue(&Profile::client("system:node:node2", "system:nodes"))?;
@@ -398,7 +400,7 @@ async fn only_the_api_server_has_access(node: &TestNode) -> Result<()> {
     Ok(())
 }
 
-async fn exec_returns_output_and_exit_code(node: &TestNode) -> Result<()> {
+async fn exec_returns_output_and_exit_code(node: &KubeletServerFixture) -> Result<()> {
     let script = "echo to the out; echo to the err >&2; exit 3";
     let output = node
         .exec("output=1&error=1", &[BUSYBOX, "sh", "-c", script], vec![])
@@ -421,7 +423,7 @@ async fn exec_returns_output_and_exit_code(node: &TestNode) -> Result<()> {
     Ok(())
 }
 
-async fn concurrent_execs_get_their_own_output(node: &TestNode) -> Result<()> {
+async fn concurrent_execs_get_their_own_output(node: &KubeletServerFixture) -> Result<()> {
     let echo = async |number: u32| {
         let text = number.to_string();
         let output = node
@@ -435,7 +437,7 @@ async fn concurrent_execs_get_their_own_output(node: &TestNode) -> Result<()> {
         .map(drop)
 }
 
-async fn stdin_ends_when_the_client_closes_it(node: &TestNode) -> Result<()> {
+async fn stdin_ends_when_the_client_closes_it(node: &KubeletServerFixture) -> Result<()> {
     let blocks = (0..64_u8).map(|i| [&[0][..], &vec![i; 16 << 10]].concat());
     let sent: Vec<Vec<u8>> = blocks.chain([vec![255, 0]]).collect();
     let output = node
@@ -451,7 +453,7 @@ async fn stdin_ends_when_the_client_closes_it(node: &TestNode) -> Result<()> {
     Ok(())
 }
 
-async fn a_terminal_gets_the_clients_size(node: &TestNode) -> Result<()> {
+async fn a_terminal_gets_the_clients_size(node: &KubeletServerFixture) -> Result<()> {
     let size = [&[4][..], br#"{"Width":132,"Height":43}"#].concat();
     let line = [&[0][..], b"go\n"].concat();
     // The runtime sets the size after it has started the program, so the script waits for it.
@@ -477,7 +479,7 @@ async fn a_terminal_gets_the_clients_size(node: &TestNode) -> Result<()> {
     Ok(())
 }
 
-async fn ports_are_forwarded(node: &TestNode) -> Result<()> {
+async fn ports_are_forwarded(node: &KubeletServerFixture) -> Result<()> {
     let path = format!("/portForward/default/web?port={WEB_PORT}");
     let mut ws = node.websocket(&path, "v4.channel.k8s.io").await?;
     for channel in [0, 1] {
@@ -519,7 +521,7 @@ async fn ports_are_forwarded(node: &TestNode) -> Result<()> {
     Ok(())
 }
 
-async fn statistics_have_the_usage_of_containers(node: &TestNode) -> Result<()> {
+async fn statistics_have_the_usage_of_containers(node: &KubeletServerFixture) -> Result<()> {
     let (code, body) = node.get("/stats/summary").await?;
     let summary: Value = serde_json::from_str(&body)?;
     ensure!(
@@ -558,7 +560,7 @@ async fn statistics_have_the_usage_of_containers(node: &TestNode) -> Result<()> 
     Ok(())
 }
 
-async fn logs_are_followed_over_rotation(node: &TestNode) -> Result<()> {
+async fn logs_are_followed_across_rotation(node: &KubeletServerFixture) -> Result<()> {
     let script = "i=0; while true; do echo line $i; i=$((i+1)); /bin/busybox usleep 20000; done";
     let id = node.run_pod("talker", script).await?;
     let mut attached = node
@@ -566,7 +568,7 @@ async fn logs_are_followed_over_rotation(node: &TestNode) -> Result<()> {
         .await?;
     let mut text = String::new();
     while text.lines().count() < 3 {
-        let message = tokio::time::timeout(WAIT_MAX, attached.next())
+        let message = tokio::time::timeout(WAIT_TIMEOUT, attached.next())
             .await?
             .context("attached")??;
         let Message::Binary(b) = message else {
@@ -590,9 +592,9 @@ async fn logs_are_followed_over_rotation(node: &TestNode) -> Result<()> {
     };
     let (mut text, mut stopped) = (String::new(), false);
     let mut rotated_at_line = None;
-    let deadline = Instant::now() + WAIT_MAX;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     // The response ends when the container is stopped below, after the rotation.
-    while let Some(frame) = tokio::time::timeout(WAIT_MAX, following.frame())
+    while let Some(frame) = tokio::time::timeout(WAIT_TIMEOUT, following.frame())
         .await
         .context("no new log lines")?
     {

@@ -22,11 +22,11 @@ use serde_json::{Value, json};
 
 const OBJECTS: usize = 20;
 const DEADLINE: Duration = Duration::from_secs(90);
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long an instance may work after renewing its Lease, and the time after which the other
 /// instance takes over.
 const RENEW_DEADLINE: Duration = Duration::from_secs(3);
-const LEASE: Duration = Duration::from_secs(5);
+const LEASE_DURATION: Duration = Duration::from_secs(5);
 const FINALIZER: &str = "example.com/cleanup";
 
 fn resource(group: &str, version: &str, kind: &str) -> ApiResource {
@@ -51,13 +51,13 @@ async fn client(master: &TestMaster) -> Result<kube::Client> {
 }
 
 /// Repeats an action until it succeeds.
-async fn until<T>(what: &str, action: impl AsyncFn() -> Result<T>) -> Result<T> {
+async fn retry<T>(what: &str, action: impl AsyncFn() -> Result<T>) -> Result<T> {
     let started = Instant::now();
     loop {
         match action().await {
             Ok(done) => return Ok(done),
             Err(e) if started.elapsed() > DEADLINE => bail!("{what}: {e:#}"),
-            Err(_) => tokio::time::sleep(POLL).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -72,17 +72,17 @@ struct Election {
 
 impl Election {
     /// Acquires or renews the Lease. Returns false while another instance holds it.
-    async fn hold(&mut self) -> Result<bool> {
+    async fn try_acquire_or_renew(&mut self) -> Result<bool> {
         let now = micro_time_text(SystemClock.now());
-        let spec = json!({"holderIdentity": self.name, "leaseDurationSeconds": LEASE.as_secs(), "renewTime": now});
-        let of = |metadata: Value| -> Result<DynamicObject> {
+        let spec = json!({"holderIdentity": self.name, "leaseDurationSeconds": LEASE_DURATION.as_secs(), "renewTime": now});
+        let lease_with = |metadata: Value| -> Result<DynamicObject> {
             Ok(serde_json::from_value(json!({
                 "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec,
             }))?)
         };
         let post = PostParams::default();
         let Some(lease) = self.leases.get_opt("operator").await? else {
-            let lease = of(json!({"name": "operator"}))?;
+            let lease = lease_with(json!({"name": "operator"}))?;
             return Ok(self.leases.create(&post, &lease).await.is_ok());
         };
         let version = lease.metadata.resource_version.context("a version")?;
@@ -92,13 +92,13 @@ impl Election {
                 .take()
                 .filter(|(observed, _)| *observed == version);
             let observed = observed.unwrap_or_else(|| (version.clone(), Instant::now()));
-            let is_held = observed.1.elapsed() < LEASE;
+            let is_held = observed.1.elapsed() < LEASE_DURATION;
             self.observed = Some(observed);
             if is_held {
                 return Ok(false);
             }
         }
-        let lease = of(json!({"name": "operator", "resourceVersion": version}))?;
+        let lease = lease_with(json!({"name": "operator", "resourceVersion": version}))?;
         self.leases.replace("operator", &post, &lease).await?;
         Ok(true)
     }
@@ -112,8 +112,8 @@ async fn run_operator(client: kube::Client, name: &'static str) {
         observed: None,
     };
     loop {
-        if !matches!(election.hold().await, Ok(true)) {
-            tokio::time::sleep(POLL).await;
+        if !matches!(election.try_acquire_or_renew().await, Ok(true)) {
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
         let config = watcher::Config::default();
@@ -122,38 +122,41 @@ async fn run_operator(client: kube::Client, name: &'static str) {
             config,
             resource("example.com", "v1", "Greeting"),
         );
-        let retry =
-            |_: Arc<DynamicObject>, _: &Failure, _: Arc<kube::Client>| Action::requeue(POLL);
-        let work = controller.run(reconcile, retry, Arc::new(client.clone()));
-        let holding = async {
+        let error_policy = |_: Arc<DynamicObject>, _: &ReconcileError, _: Arc<kube::Client>| {
+            Action::requeue(POLL_INTERVAL)
+        };
+        let work = controller.run(reconcile, error_policy, Arc::new(client.clone()));
+        let renewing = async {
             let mut lease_renew_time = Instant::now();
             while lease_renew_time.elapsed() < RENEW_DEADLINE {
                 let begun = Instant::now();
-                match tokio::time::timeout(RENEW_DEADLINE, election.hold()).await {
+                match tokio::time::timeout(RENEW_DEADLINE, election.try_acquire_or_renew()).await {
                     Ok(Ok(true)) => lease_renew_time = begun,
                     Ok(Ok(false)) => return,
                     _ => {}
                 }
-                tokio::time::sleep(POLL * 4).await;
+                tokio::time::sleep(POLL_INTERVAL * 4).await;
             }
         };
         tokio::select! {
             () = work.for_each(|_| std::future::ready(())) => {}
-            () = holding => {}
+            () = renewing => {}
         }
     }
 }
 
-type Failure = finalizer::Error<kube::Error>;
+type ReconcileError = finalizer::Error<kube::Error>;
 
 async fn reconcile(
     object: Arc<DynamicObject>,
     client: Arc<kube::Client>,
-) -> Result<Action, Failure> {
+) -> Result<Action, ReconcileError> {
     let api = greetings(&client);
     let handle = |event: finalizer::Event<DynamicObject>| async move {
         match event {
-            finalizer::Event::Apply(object) => greet(&greetings(&client), &object).await,
+            finalizer::Event::Apply(object) => {
+                count_change_in_status(&greetings(&client), &object).await
+            }
             finalizer::Event::Cleanup(object) => clean_up(&client, &object).await,
         }
     };
@@ -162,7 +165,10 @@ async fn reconcile(
 
 /// Counts each change of the object in its status. The resourceVersion is a precondition, so
 /// neither a retry nor the other instance counts it twice.
-async fn greet(api: &Api<DynamicObject>, object: &DynamicObject) -> Result<Action, kube::Error> {
+async fn count_change_in_status(
+    api: &Api<DynamicObject>,
+    object: &DynamicObject,
+) -> Result<Action, kube::Error> {
     let (metadata, status) = (&object.metadata, &object.data["status"]);
     if status["observedGeneration"].as_i64() != metadata.generation {
         let counted = status["reconciled"].as_i64().unwrap_or(0) + 1;
@@ -180,9 +186,9 @@ async fn greet(api: &Api<DynamicObject>, object: &DynamicObject) -> Result<Actio
 /// The finalizer's cleanup: creates a ConfigMap that records the deleted object.
 async fn clean_up(client: &kube::Client, object: &DynamicObject) -> Result<Action, kube::Error> {
     let name = object.metadata.name.as_deref().unwrap_or_default();
-    let left = DynamicObject::new(name, &resource("", "v1", "ConfigMap"));
+    let record = DynamicObject::new(name, &resource("", "v1", "ConfigMap"));
     let maps = api(client, "", "v1", "ConfigMap");
-    match maps.create(&PostParams::default(), &left).await {
+    match maps.create(&PostParams::default(), &record).await {
         Err(kube::Error::Api(e)) if e.code == 409 => {}
         other => drop(other?),
     }
@@ -209,7 +215,7 @@ async fn set_text(api: &Api<DynamicObject>, n: usize, text: &str) -> Result<()> 
     let name = format!("g{n}");
     let object = json!({"apiVersion": "example.com/v1", "kind": "Greeting", "metadata": {"name": name}, "spec": {"text": text}});
     let params = PatchParams::apply("test");
-    until("a write", async || {
+    retry("a write", async || {
         api.patch(&name, &params, &Patch::Apply(&object)).await?;
         Ok(())
     })
@@ -218,7 +224,7 @@ async fn set_text(api: &Api<DynamicObject>, n: usize, text: &str) -> Result<()> 
 
 /// Waits until each object has been reconciled once for each of its changes.
 async fn wait_reconciled(api: &Api<DynamicObject>, changes: i64) -> Result<()> {
-    until("the reconciliation", async || {
+    retry("the reconciliation", async || {
         let all = api.list(&ListParams::default()).await?.items;
         ensure!(all.len() == OBJECTS, "there are {} objects", all.len());
         for object in &all {
@@ -234,8 +240,8 @@ async fn wait_reconciled(api: &Api<DynamicObject>, changes: i64) -> Result<()> {
     .await
 }
 
-fn masters() -> Result<Vec<TestMaster>> {
-    let program = process::kontiki()?;
+fn start_masters() -> Result<Vec<TestMaster>> {
+    let program = process::kontiki_path()?;
     let mut first = TestMaster::new(&program, 1)?;
     first.start(&["server"])?;
     let line = [
@@ -264,20 +270,21 @@ fn masters() -> Result<Vec<TestMaster>> {
 #[test]
 fn an_operator_reconciles_each_change_once_while_the_leader_is_lost() -> Result<()> {
     let _host = TestHost::enter()?;
-    let mut masters = masters()?;
+    let mut masters = start_masters()?;
     // A current-thread runtime, because only the calling thread is in the network namespace.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let (at_leader, other) = (client(&masters[0]).await?, client(&masters[1]).await?);
+        let (leader_client, follower_client) =
+            (client(&masters[0]).await?, client(&masters[1]).await?);
         let definitions = resource("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
-        let definitions: Api<DynamicObject> = Api::all_with(other.clone(), &definitions);
+        let definitions: Api<DynamicObject> = Api::all_with(follower_client.clone(), &definitions);
         let definition = serde_json::from_value(definition())?;
         definitions
             .create(&PostParams::default(), &definition)
             .await?;
-        let api = greetings(&other);
+        let api = greetings(&follower_client);
         let work = async {
             for n in 0..OBJECTS {
                 set_text(&api, n, "one").await?;
@@ -292,13 +299,15 @@ fn an_operator_reconciles_each_change_once_while_the_leader_is_lost() -> Result<
             wait_reconciled(&api, 2).await?;
             let (delete, all) = (DeleteParams::default(), ListParams::default());
             api.delete_collection(&delete, &all).await?;
-            until("the deletion", async || {
+            retry("the deletion", async || {
                 let left = api.list(&all).await?.items.len();
                 ensure!(left == 0, "{left} objects are left");
                 Ok(())
             })
             .await?;
-            let maps = self::api(&other, "", "v1", "ConfigMap").list(&all).await?;
+            let maps = self::api(&follower_client, "", "v1", "ConfigMap")
+                .list(&all)
+                .await?;
             let cleaned = maps.items.iter().filter_map(|m| m.metadata.name.as_deref());
             let cleaned = cleaned.filter(|name| name.starts_with('g')).count();
             ensure!(cleaned == OBJECTS, "{cleaned} objects were cleaned up");
@@ -306,14 +315,14 @@ fn an_operator_reconciles_each_change_once_while_the_leader_is_lost() -> Result<
         };
         // The instance connected to the leader acquires the Lease first.
         let instances = async {
-            tokio::join!(run_operator(at_leader, "a"), async {
-                let leases = self::api(&other, "coordination.k8s.io", "v1", "Lease");
-                let held = until("the first holder", async || {
+            tokio::join!(run_operator(leader_client, "a"), async {
+                let leases = self::api(&follower_client, "coordination.k8s.io", "v1", "Lease");
+                let held = retry("the first holder", async || {
                     leases.get("operator").await?;
                     Ok(())
                 });
                 drop(held.await);
-                run_operator(other.clone(), "b").await;
+                run_operator(follower_client.clone(), "b").await;
             })
         };
         tokio::select! {

@@ -7,26 +7,28 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use kontiki_tests::bench::node::{SAMPLE_MANIFEST, deploy_sample, http_get, import, sample_image};
+use kontiki_tests::bench::node::{
+    SAMPLE_MANIFEST, deploy_sample, http_get, import_image, sample_image,
+};
 use kontiki_tests::host::{self, TestHost};
 use kontiki_tests::node::{Role, TestNode};
 use kontiki_tests::{process, wait};
 
 const MINUTE: Duration = Duration::from_secs(60);
-const PODS: [&str; 6] = ["get", "pods", "-l", "app=nginx", "-o", "name"];
-const ROLLOUT: [&str; 4] = ["rollout", "status", "deployment/nginx", "--timeout=90s"];
+const GET_PODS: [&str; 6] = ["get", "pods", "-l", "app=nginx", "-o", "name"];
+const ROLLOUT_STATUS: [&str; 4] = ["rollout", "status", "deployment/nginx", "--timeout=90s"];
 
-fn up() -> Result<(TestHost, TestNode)> {
+fn start_node() -> Result<(TestHost, TestNode)> {
     let image = sample_image()?;
     let host = TestHost::enter()?;
-    let node = TestNode::start(&process::kontiki()?, Role::Up)?;
-    import(&node, &image)?;
+    let node = TestNode::start(&process::kontiki_path()?, Role::SingleNode)?;
+    import_image(&node, &image)?;
     Ok((host, node))
 }
 
 #[test]
 fn the_sample_answers_and_everyday_commands_work() -> Result<()> {
-    let (_host, node) = up()?;
+    let (_host, node) = start_node()?;
     deploy_sample(&node)?;
     let node_port: SocketAddr = (host::ADDRESS, 31045).into();
     wait::until("an answer through the NodePort", MINUTE, || {
@@ -50,11 +52,11 @@ fn the_sample_answers_and_everyday_commands_work() -> Result<()> {
 
     names_resolve_in_a_pod(&node)?;
     a_deleted_pod_is_replaced(&node)?;
-    scaling(&node)?;
-    rollouts(&node)?;
-    logs_and_exec(&node)?;
-    describing_and_explaining(&node)?;
-    creating_and_deleting(&node)
+    check_scaling(&node)?;
+    check_rollouts(&node)?;
+    check_logs_and_exec(&node)?;
+    check_describe_and_explain(&node)?;
+    check_create_and_delete(&node)
 }
 
 fn names_resolve_in_a_pod(node: &TestNode) -> Result<()> {
@@ -87,12 +89,14 @@ fn names_resolve_in_a_pod(node: &TestNode) -> Result<()> {
 }
 
 fn a_deleted_pod_is_replaced(node: &TestNode) -> Result<()> {
-    let deleted = node.kubectl(&PODS)?;
+    let deleted = node.kubectl(&GET_PODS)?;
     node.kubectl(&["delete", deleted.trim(), "--timeout=60s"])?;
     // The Deployment's status may still count the deleted pod.
-    node.wait_kubectl(&PODS, MINUTE, |t| t.lines().count() == 1 && t != deleted)?;
-    node.kubectl(&ROLLOUT)?;
-    let after = node.kubectl(&PODS)?;
+    node.wait_kubectl(&GET_PODS, MINUTE, |t| {
+        t.lines().count() == 1 && t != deleted
+    })?;
+    node.kubectl(&ROLLOUT_STATUS)?;
+    let after = node.kubectl(&GET_PODS)?;
     ensure!(
         after.lines().count() == 1 && after != deleted,
         "{deleted:?} {after:?}"
@@ -100,9 +104,9 @@ fn a_deleted_pod_is_replaced(node: &TestNode) -> Result<()> {
     Ok(())
 }
 
-fn scaling(node: &TestNode) -> Result<()> {
+fn check_scaling(node: &TestNode) -> Result<()> {
     node.kubectl(&["scale", "deployment", "nginx", "--replicas", "3"])?;
-    node.kubectl(&ROLLOUT)?;
+    node.kubectl(&ROLLOUT_STATUS)?;
     let ready = node.kubectl(&[
         "get",
         "deploy",
@@ -121,11 +125,11 @@ fn scaling(node: &TestNode) -> Result<()> {
     ];
     node.wait_kubectl(&slice, MINUTE, |t| t.split_whitespace().count() == 3)?;
     node.kubectl(&["scale", "deployment", "nginx", "--replicas", "1"])?;
-    node.wait_kubectl(&PODS, MINUTE, |t| t.lines().count() == 1)?;
+    node.wait_kubectl(&GET_PODS, MINUTE, |t| t.lines().count() == 1)?;
     Ok(())
 }
 
-fn rollouts(node: &TestNode) -> Result<()> {
+fn check_rollouts(node: &TestNode) -> Result<()> {
     // The same image under its full name changes the pod template, and needs no second image.
     node.kubectl(&[
         "set",
@@ -133,7 +137,7 @@ fn rollouts(node: &TestNode) -> Result<()> {
         "deployment/nginx",
         "nginx=docker.io/library/nginx:stable",
     ])?;
-    node.kubectl(&ROLLOUT)?;
+    node.kubectl(&ROLLOUT_STATUS)?;
     let image = [
         "get",
         "deploy",
@@ -148,10 +152,10 @@ fn rollouts(node: &TestNode) -> Result<()> {
         "{history}"
     );
     node.kubectl(&["rollout", "undo", "deployment/nginx"])?;
-    node.kubectl(&ROLLOUT)?;
+    node.kubectl(&ROLLOUT_STATUS)?;
     ensure!(node.kubectl(&image)? == "nginx:stable");
     node.kubectl(&["rollout", "restart", "deployment/nginx"])?;
-    node.kubectl(&ROLLOUT)?;
+    node.kubectl(&ROLLOUT_STATUS)?;
     // With an image that does not exist, the rollout makes no progress and the old pods keep
     // running.
     node.kubectl(&[
@@ -180,12 +184,12 @@ fn rollouts(node: &TestNode) -> Result<()> {
     ])?;
     ensure!(ready == "1", "{ready} replicas are available");
     node.kubectl(&["rollout", "undo", "deployment/nginx"])?;
-    node.kubectl(&ROLLOUT)?;
+    node.kubectl(&ROLLOUT_STATUS)?;
     Ok(())
 }
 
-fn logs_and_exec(node: &TestNode) -> Result<()> {
-    node.wait_kubectl(&PODS, MINUTE, |t| t.lines().count() == 1)?;
+fn check_logs_and_exec(node: &TestNode) -> Result<()> {
+    node.wait_kubectl(&GET_PODS, MINUTE, |t| t.lines().count() == 1)?;
     let mut follow = node
         .kubectl_command(&["logs", "-f", "deploy/nginx", "--tail=0"])
         .stdout(Stdio::piped())
@@ -245,7 +249,7 @@ fn logs_and_exec(node: &TestNode) -> Result<()> {
     Ok(())
 }
 
-fn describing_and_explaining(node: &TestNode) -> Result<()> {
+fn check_describe_and_explain(node: &TestNode) -> Result<()> {
     let text = node.kubectl(&["describe", "deployment", "nginx"])?;
     ensure!(
         text.contains("StrategyType:") && text.contains("ScalingReplicaSet"),
@@ -272,7 +276,7 @@ fn describing_and_explaining(node: &TestNode) -> Result<()> {
     Ok(())
 }
 
-fn creating_and_deleting(node: &TestNode) -> Result<()> {
+fn check_create_and_delete(node: &TestNode) -> Result<()> {
     node.kubectl(&["create", "namespace", "tour"])?;
     node.kubectl(&[
         "-n",
@@ -342,8 +346,8 @@ fn creating_and_deleting(node: &TestNode) -> Result<()> {
 }
 
 #[test]
-fn containers_survive_sigkill_of_kontiki_and_down_removes_everything() -> Result<()> {
-    let (host, mut node) = up()?;
+fn containers_survive_sigkill_of_kontiki_and_reset_removes_everything() -> Result<()> {
+    let (host, mut node) = start_node()?;
     deploy_sample(&node)?;
     let started = [
         "get",
@@ -370,7 +374,7 @@ fn containers_survive_sigkill_of_kontiki_and_down_removes_everything() -> Result
     );
     // The controllers work again: a deleted pod is replaced.
     node.kubectl(&["delete", "pods", "-l", "app=nginx", "--timeout=60s"])?;
-    node.kubectl(&ROLLOUT)?;
+    node.kubectl(&ROLLOUT_STATUS)?;
 
     // `kontiki reset` works while the process runs, and again when nothing is left.
     node.kontiki(&["reset"])?;

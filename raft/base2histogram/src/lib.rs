@@ -52,7 +52,7 @@ impl<T> Histogram<T> {
         for (index, count) in self.counts.iter().enumerate() {
             seen += count;
             if seen as f64 >= rank {
-                return lowest(index);
+                return bucket_lower_bound(index);
             }
         }
         0
@@ -84,7 +84,7 @@ fn bucket(value: u64) -> usize {
     (u64::BITS - value.leading_zeros()) as usize
 }
 
-fn lowest(bucket: usize) -> u64 {
+fn bucket_lower_bound(bucket: usize) -> u64 {
     match bucket {
         0 => 0,
         n => 1 << (n - 1),

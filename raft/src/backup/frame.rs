@@ -37,7 +37,7 @@ const CHECKED_HEAD_BYTES: usize = 14;
 
 /// The contents of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FrameKind {
     /// The [`BackupHeader`](super::BackupHeader): the first frame.
     Header,
     /// A part of the section: opaque bytes of the caller (the cluster's private keys), which come before the records.
@@ -48,41 +48,46 @@ pub(super) enum Kind {
     Trailer,
 }
 
-impl Kind {
+impl FrameKind {
     fn byte(self) -> u8 {
         match self {
-            Kind::Header => 1,
-            Kind::Section => 2,
-            Kind::Records => 3,
-            Kind::Trailer => 4,
+            FrameKind::Header => 1,
+            FrameKind::Section => 2,
+            FrameKind::Records => 3,
+            FrameKind::Trailer => 4,
         }
     }
 
-    fn from_byte(byte: u8) -> Option<Kind> {
-        [Kind::Header, Kind::Section, Kind::Records, Kind::Trailer]
-            .into_iter()
-            .find(|kind| kind.byte() == byte)
+    fn from_byte(byte: u8) -> Option<FrameKind> {
+        [
+            FrameKind::Header,
+            FrameKind::Section,
+            FrameKind::Records,
+            FrameKind::Trailer,
+        ]
+        .into_iter()
+        .find(|kind| kind.byte() == byte)
     }
 
     /// The name of the kind in error messages.
     pub(super) fn name(self) -> &'static str {
         match self {
-            Kind::Header => "the header",
-            Kind::Section => "the section of keys",
-            Kind::Records => "a frame of records",
-            Kind::Trailer => "the trailer",
+            FrameKind::Header => "the header",
+            FrameKind::Section => "the section of keys",
+            FrameKind::Records => "a frame of records",
+            FrameKind::Trailer => "the trailer",
         }
     }
 }
 
 /// The values of the compression byte in a frame's head.
-const PLAIN: u8 = 0;
+const UNCOMPRESSED: u8 = 0;
 const LZ4: u8 = 1;
 
 /// A frame that was read and checked.
 #[derive(Debug)]
 pub(super) struct Frame {
-    pub(super) kind: Kind,
+    pub(super) kind: FrameKind,
     /// The byte offset of the frame in the backup.
     pub(super) offset: u64,
     pub(super) contents: Vec<u8>,
@@ -95,7 +100,7 @@ pub(super) struct FrameWriter<W> {
     out: W,
     hash: Sha256,
     offset: u64,
-    number: u32,
+    next_frame_number: u32,
     compressed: Vec<u8>,
 }
 
@@ -105,22 +110,26 @@ impl<W: Write> FrameWriter<W> {
             out,
             hash: Sha256::new(),
             offset: 0,
-            number: 0,
+            next_frame_number: 0,
             compressed: Vec::new(),
         };
-        writer.put(MAGIC)?;
-        writer.put(&[FORMAT])?;
+        writer.write_bytes(MAGIC)?;
+        writer.write_bytes(&[FORMAT])?;
         Ok(writer)
     }
 
-    fn put(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
+    fn write_bytes(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
         self.out.write_all(bytes).map_err(write_error)?;
         self.hash.update(bytes);
         self.offset += bytes.len() as u64;
         Ok(())
     }
 
-    pub(super) fn frame(&mut self, kind: Kind, contents: &[u8]) -> Result<(), BackupError> {
+    pub(super) fn write_frame(
+        &mut self,
+        kind: FrameKind,
+        contents: &[u8],
+    ) -> Result<(), BackupError> {
         assert!(
             contents.len() <= FRAME_BYTES_MAX,
             "a frame of {} bytes",
@@ -131,14 +140,14 @@ impl<W: Write> FrameWriter<W> {
         let mut head = [0; HEAD_BYTES];
         head[0] = kind.byte();
         head[1] = compression;
-        head[2..6].copy_from_slice(&self.number.to_le_bytes());
+        head[2..6].copy_from_slice(&self.next_frame_number.to_le_bytes());
         head[6..10].copy_from_slice(&length(contents).to_le_bytes());
         head[10..14].copy_from_slice(&length(stored).to_le_bytes());
         let crc = crc(&head, stored);
         head[14..].copy_from_slice(&crc.to_le_bytes());
-        self.put(&head)?;
-        self.put(stored)?;
-        self.number += 1;
+        self.write_bytes(&head)?;
+        self.write_bytes(stored)?;
+        self.next_frame_number += 1;
         self.compressed = compressed;
         Ok(())
     }
@@ -158,7 +167,7 @@ impl<W: Write> FrameWriter<W> {
 /// The stored contents: compressed if that makes them shorter.
 fn compress<'a>(contents: &'a [u8], buffer: &'a mut Vec<u8>) -> (u8, &'a [u8]) {
     if contents.len() < COMPRESSED_BYTES_MIN {
-        return (PLAIN, contents);
+        return (UNCOMPRESSED, contents);
     }
     buffer.resize(lz4_flex::block::get_maximum_output_size(contents.len()), 0);
     let written = lz4_flex::block::compress_into(contents, buffer)
@@ -166,7 +175,7 @@ fn compress<'a>(contents: &'a [u8], buffer: &'a mut Vec<u8>) -> (u8, &'a [u8]) {
     if written < contents.len() {
         (LZ4, &buffer[..written])
     } else {
-        (PLAIN, contents)
+        (UNCOMPRESSED, contents)
     }
 }
 
@@ -186,7 +195,7 @@ pub(super) struct FrameReader<R> {
     input: R,
     hash: Sha256,
     offset: u64,
-    number: u32,
+    next_frame_number: u32,
     stored: Vec<u8>,
 }
 
@@ -196,7 +205,7 @@ impl<R: Read> FrameReader<R> {
             input,
             hash: Sha256::new(),
             offset: 0,
-            number: 0,
+            next_frame_number: 0,
             stored: Vec::new(),
         };
         let mut start = [0; MAGIC.len() + 1];
@@ -205,7 +214,7 @@ impl<R: Read> FrameReader<R> {
             return Err(BackupError::NotABackup);
         }
         if filled < start.len() {
-            return Err(reader.truncated("its first bytes"));
+            return Err(reader.truncated_error("its first bytes"));
         }
         match start[MAGIC.len()] {
             FORMAT => Ok(reader),
@@ -237,7 +246,7 @@ impl<R: Read> FrameReader<R> {
         Ok(filled)
     }
 
-    fn truncated(&self, part: &str) -> BackupError {
+    fn truncated_error(&self, part: &str) -> BackupError {
         BackupError::Truncated {
             offset: self.offset,
             part: part.to_owned(),
@@ -245,8 +254,8 @@ impl<R: Read> FrameReader<R> {
     }
 
     /// The next frame. The end of the input is an error.
-    pub(super) fn frame(&mut self) -> Result<Frame, BackupError> {
-        let (offset, number) = (self.offset, self.number);
+    pub(super) fn read_frame(&mut self) -> Result<Frame, BackupError> {
+        let (offset, number) = (self.offset, self.next_frame_number);
         let part = format!("frame {number}");
         let damaged = |problem: String| BackupError::Damaged {
             part: part.clone(),
@@ -256,9 +265,13 @@ impl<R: Read> FrameReader<R> {
         let sha256_before = self.hash.clone().finalize().into();
         let mut head = [0; HEAD_BYTES];
         match self.fill(&mut head)? {
-            0 => return Err(self.truncated(&format!("front of {part}; the trailer is missing"))),
+            0 => {
+                return Err(
+                    self.truncated_error(&format!("front of {part}; the trailer is missing"))
+                );
+            }
             HEAD_BYTES => {}
-            _ => return Err(self.truncated(&part)),
+            _ => return Err(self.truncated_error(&part)),
         }
         let raw_length = u32_at(&head, 6) as usize;
         let stored_length = u32_at(&head, 10) as usize;
@@ -268,7 +281,7 @@ impl<R: Read> FrameReader<R> {
         let mut stored = std::mem::take(&mut self.stored);
         stored.resize(stored_length, 0);
         if self.fill(&mut stored)? < stored_length {
-            return Err(self.truncated(&part));
+            return Err(self.truncated_error(&part));
         }
         let (expected, found) = (u32_at(&head, 14), crc(&head, &stored));
         if expected != found {
@@ -283,10 +296,10 @@ impl<R: Read> FrameReader<R> {
                 "is frame {found}: frames are missing, repeated or in another order"
             )));
         }
-        let kind = Kind::from_byte(head[0])
+        let kind = FrameKind::from_byte(head[0])
             .ok_or_else(|| damaged(format!("is of kind {}, which is not known", head[0])))?;
         let contents = match head[1] {
-            PLAIN => stored.clone(),
+            UNCOMPRESSED => stored.clone(),
             LZ4 => lz4_flex::block::decompress(&stored, raw_length)
                 .map_err(|error| damaged(format!("cannot be decompressed: {error}")))?,
             other => {
@@ -302,7 +315,7 @@ impl<R: Read> FrameReader<R> {
             )));
         }
         self.stored = stored;
-        self.number += 1;
+        self.next_frame_number += 1;
         Ok(Frame {
             kind,
             offset,

@@ -5,7 +5,7 @@ use std::io::Read;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::frame::{Frame, FrameReader, Kind, checksum_mismatch_error};
+use super::frame::{Frame, FrameKind, FrameReader, checksum_mismatch_error};
 use super::{BackupError, BackupHeader, BackupRecord, BackupSummary, Trailer, hex};
 use crate::Revision;
 use crate::codec;
@@ -21,7 +21,7 @@ pub struct BackupReader<R> {
     header: BackupHeader,
     section: Option<Vec<u8>>,
     /// The first frame after the section, which `open` has read ahead.
-    ahead: Option<Frame>,
+    peeked_frame: Option<Frame>,
     last_key: Option<Bytes>,
     records: u64,
     data_bytes: u64,
@@ -38,7 +38,7 @@ impl<R> std::fmt::Debug for BackupReader<R> {
 /// The next part of a backup.
 pub(crate) enum BackupPart {
     /// Some records, in key order and after all earlier ones.
-    Rows(Vec<BackupRecord>),
+    Records(Vec<BackupRecord>),
     /// The end: the backup is complete.
     End(BackupSummary),
 }
@@ -50,20 +50,20 @@ impl<R: Read> BackupReader<R> {
     /// Fails if the input is not a backup or is damaged.
     pub fn open(input: R) -> Result<BackupReader<R>, BackupError> {
         let mut frames = FrameReader::begin(input)?;
-        let first = frames.frame()?;
-        if first.kind != Kind::Header {
-            return Err(misplaced(&first));
+        let first = frames.read_frame()?;
+        if first.kind != FrameKind::Header {
+            return Err(misplaced_frame_error(&first));
         }
         let header: BackupHeader = decode(&first)?;
         let mut section: Option<Vec<u8>> = None;
         let ahead = loop {
-            let frame = frames.frame()?;
-            if frame.kind != Kind::Section {
+            let frame = frames.read_frame()?;
+            if frame.kind != FrameKind::Section {
                 break frame;
             }
             let section = section.get_or_insert_default();
             if section.len() + frame.contents.len() > SECTION_BYTES_MAX {
-                return Err(damaged(
+                return Err(damaged_frame_error(
                     &frame,
                     format!("makes it longer than {SECTION_BYTES_MAX} bytes"),
                 ));
@@ -74,7 +74,7 @@ impl<R: Read> BackupReader<R> {
             frames,
             header,
             section,
-            ahead: Some(ahead),
+            peeked_frame: Some(ahead),
             last_key: None,
             records: 0,
             data_bytes: 0,
@@ -105,14 +105,14 @@ impl<R: Read> BackupReader<R> {
 
     /// Reads the next records, or the end.
     pub(crate) fn next(&mut self) -> Result<BackupPart, BackupError> {
-        let frame = match self.ahead.take() {
+        let frame = match self.peeked_frame.take() {
             Some(frame) => frame,
-            None => self.frames.frame()?,
+            None => self.frames.read_frame()?,
         };
         match frame.kind {
-            Kind::Records => self.records(&frame).map(BackupPart::Rows),
-            Kind::Trailer => self.end(&frame).map(BackupPart::End),
-            Kind::Header | Kind::Section => Err(misplaced(&frame)),
+            FrameKind::Records => self.records(&frame).map(BackupPart::Records),
+            FrameKind::Trailer => self.verify_trailer(&frame).map(BackupPart::End),
+            FrameKind::Header | FrameKind::Section => Err(misplaced_frame_error(&frame)),
         }
     }
 
@@ -121,7 +121,7 @@ impl<R: Read> BackupReader<R> {
         for row in &rows {
             let record = &row.record;
             if self.last_key.as_ref().is_some_and(|last| *last >= row.key) {
-                return Err(damaged(
+                return Err(damaged_frame_error(
                     frame,
                     format!(
                         "holds the key {:?} out of order",
@@ -135,7 +135,7 @@ impl<R: Read> BackupReader<R> {
                 self.header.revision,
             ];
             if !revisions.is_sorted() || record.create_revision == Revision::ZERO {
-                return Err(damaged(
+                return Err(damaged_frame_error(
                     frame,
                     format!(
                         "holds the key {:?} with inconsistent revisions: created at {}, changed \
@@ -154,7 +154,7 @@ impl<R: Read> BackupReader<R> {
         Ok(rows)
     }
 
-    fn end(&mut self, frame: &Frame) -> Result<BackupSummary, BackupError> {
+    fn verify_trailer(&mut self, frame: &Frame) -> Result<BackupSummary, BackupError> {
         let trailer: Trailer = decode(frame)?;
         if (trailer.records, trailer.data_bytes) != (self.records, self.data_bytes) {
             return Err(BackupError::Inconsistent {
@@ -186,23 +186,23 @@ impl<R: Read> BackupReader<R> {
 /// # Errors
 /// Fails if the input is not a backup or its first frame is damaged.
 pub fn read_header(input: impl Read) -> Result<BackupHeader, BackupError> {
-    let first = FrameReader::begin(input)?.frame()?;
-    if first.kind != Kind::Header {
-        return Err(misplaced(&first));
+    let first = FrameReader::begin(input)?.read_frame()?;
+    if first.kind != FrameKind::Header {
+        return Err(misplaced_frame_error(&first));
     }
     decode(&first)
 }
 
 fn decode<T: DeserializeOwned>(frame: &Frame) -> Result<T, BackupError> {
     codec::decode(&frame.contents)
-        .map_err(|error| damaged(frame, format!("cannot be decoded: {error}")))
+        .map_err(|error| damaged_frame_error(frame, format!("cannot be decoded: {error}")))
 }
 
-fn misplaced(frame: &Frame) -> BackupError {
-    damaged(frame, "is not at its expected position".to_owned())
+fn misplaced_frame_error(frame: &Frame) -> BackupError {
+    damaged_frame_error(frame, "is not at its expected position".to_owned())
 }
 
-fn damaged(frame: &Frame, problem: String) -> BackupError {
+fn damaged_frame_error(frame: &Frame, problem: String) -> BackupError {
     BackupError::Damaged {
         part: frame.kind.name().to_owned(),
         offset: frame.offset,

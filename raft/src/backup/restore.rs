@@ -16,7 +16,7 @@ use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::{RaftLeaderId, RaftVote};
 
 use super::read::BackupPart;
-use super::save::{corrupt, open_database};
+use super::save::{corrupt_database_error, open_database};
 use super::{BackupError, BackupReader, BackupRecord, BackupSummary, staging};
 use crate::codec;
 use crate::datadir::{DataDir, MemberIdentity};
@@ -96,8 +96,8 @@ pub fn restore<R: Read>(
 ) -> Result<Restored, RestoreError> {
     check_empty(data_dir)?;
     let staged = staging::sibling_path(data_dir, ".restoring")?;
-    clear(&staged)?;
-    let restored = build(backup, &staged, member);
+    remove_staging_dir(&staged)?;
+    let restored = build_data_dir(backup, &staged, member);
     match restored {
         Ok(restored) => {
             fail::fail_point!("restore-before-rename");
@@ -106,8 +106,8 @@ pub fn restore<R: Read>(
             Ok(restored)
         }
         Err(error) => {
-            if let Err(left) = staging::remove(&staged) {
-                tracing::warn!(%left, "an incomplete data directory cannot be removed");
+            if let Err(cleanup_error) = staging::remove(&staged) {
+                tracing::warn!(left = %cleanup_error, "an incomplete data directory cannot be removed");
             }
             Err(error)
         }
@@ -116,7 +116,7 @@ pub fn restore<R: Read>(
 
 /// Removes the staging directory of an interrupted restore. Nothing is lost, because the backup
 /// still has all data.
-fn clear(staged: &Path) -> Result<(), OpenError> {
+fn remove_staging_dir(staged: &Path) -> Result<(), OpenError> {
     if crate::directory_owner(staged)?.is_some() {
         // Fails while another process has locked the directory.
         drop(DataDir::open(staged, None, &Bootstrap::Never)?);
@@ -124,31 +124,31 @@ fn clear(staged: &Path) -> Result<(), OpenError> {
     staging::remove(staged)
 }
 
-fn build<R: Read>(
+fn build_data_dir<R: Read>(
     mut backup: BackupReader<R>,
     staged: &Path,
     member: Member,
 ) -> Result<Restored, RestoreError> {
     let mut dir = DataDir::open(staged, None, &Bootstrap::NewCluster)?;
-    let path = dir.database();
+    let path = dir.database_path();
     let db = open_database(&path, true)?;
     let mut batch = db.batch();
     let summary = loop {
         match backup.next()? {
             BackupPart::End(summary) => break summary,
-            BackupPart::Rows(rows) => {
+            BackupPart::Records(rows) => {
                 for row in rows {
-                    put(&mut batch, &row);
+                    put_record(&mut batch, &row);
                 }
                 if batch.bytes() >= APPLY_BATCH_BYTES_MAX {
                     let full = std::mem::replace(&mut batch, db.batch());
-                    write(&db, full, &path)?;
+                    write_batch(&db, full, &path)?;
                 }
             }
         }
     };
     let revision = Revision(summary.header.revision.0 + REVISIONS_SKIPPED);
-    put_position(
+    put_raft_state(
         &mut batch,
         dir.owner(),
         member,
@@ -156,9 +156,10 @@ fn build<R: Read>(
         summary.header.time_ms,
     );
     fail::fail_point!("restore-before-write");
-    write(&db, batch, &path)?;
+    write_batch(&db, batch, &path)?;
     fail::fail_point!("restore-before-sync");
-    db.sync_blocking().map_err(|error| corrupt(&path, &error))?;
+    db.sync_blocking()
+        .map_err(|error| corrupt_database_error(&path, &error))?;
     drop(db);
     fail::fail_point!("restore-before-ready");
     dir.set_ready()?;
@@ -170,7 +171,7 @@ fn build<R: Read>(
     })
 }
 
-fn put(batch: &mut WriteBatch, row: &BackupRecord) {
+fn put_record(batch: &mut WriteBatch, row: &BackupRecord) {
     batch.put(ColumnFamily::Current, &row.key, codec::encode(&row.record));
     if row.record.expires_at_ms != 0 {
         batch.put(
@@ -184,7 +185,7 @@ fn put(batch: &mut WriteBatch, row: &BackupRecord) {
 /// Writes the vote and log position of a member that has just been elected in a new cluster. The
 /// log is recorded as purged after its first entry, so that joining members receive a snapshot
 /// instead of an incomplete log.
-fn put_position(
+fn put_raft_state(
     batch: &mut WriteBatch,
     owner: &MemberIdentity,
     member: Member,
@@ -236,6 +237,7 @@ pub(crate) fn single_voter_membership(
     .expect("the voter is a member")
 }
 
-pub(crate) fn write(db: &Arc<Db>, batch: WriteBatch, path: &Path) -> Result<(), OpenError> {
-    db.write(batch).map_err(|error| corrupt(path, &error))
+pub(crate) fn write_batch(db: &Arc<Db>, batch: WriteBatch, path: &Path) -> Result<(), OpenError> {
+    db.write(batch)
+        .map_err(|error| corrupt_database_error(path, &error))
 }

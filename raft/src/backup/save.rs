@@ -26,7 +26,7 @@ pub struct BackupOptions {
 }
 
 impl RaftStore {
-    /// Writes a consistent view of the applied state to the writer that `begin` returns for the
+    /// Writes a consistent view of the applied state to the writer that `open_writer` returns for the
     /// header. Writes to the store continue meanwhile. This blocks and reads the whole state, so it
     /// must not run on an async runtime's threads.
     ///
@@ -35,9 +35,9 @@ impl RaftStore {
     pub fn back_up<W: Write>(
         &self,
         options: &BackupOptions,
-        begin: impl FnOnce(&BackupHeader) -> W,
+        open_writer: impl FnOnce(&BackupHeader) -> W,
     ) -> Result<BackupSummary, BackupError> {
-        back_up(self.database(), self.cluster_id(), options, begin)
+        back_up(self.database(), self.cluster_id(), options, open_writer)
     }
 }
 
@@ -45,7 +45,7 @@ fn back_up<W: Write>(
     db: &Db,
     cluster: &str,
     options: &BackupOptions,
-    begin: impl FnOnce(&BackupHeader) -> W,
+    open_writer: impl FnOnce(&BackupHeader) -> W,
 ) -> Result<BackupSummary, BackupError> {
     let db = db.pin();
     let view = db.view();
@@ -66,7 +66,7 @@ fn back_up<W: Write>(
         created_ms: now_ms(),
         program: options.program.clone(),
     };
-    let out = begin(&header);
+    let out = open_writer(&header);
     let mut writer = BackupWriter::begin(out, header, options.section.as_deref())?;
     let mut rows = view.scan(ColumnFamily::Current, None);
     rows.seek_to_first();
@@ -102,7 +102,7 @@ impl StoppedStore {
                 path: data_dir.to_owned(),
             });
         }
-        let db = open_database(&dir.database(), false)?;
+        let db = open_database(&dir.database_path(), false)?;
         Ok(StoppedStore { dir, db })
     }
 
@@ -113,9 +113,9 @@ impl StoppedStore {
     pub fn back_up<W: Write>(
         &self,
         options: &BackupOptions,
-        begin: impl FnOnce(&BackupHeader) -> W,
+        open_writer: impl FnOnce(&BackupHeader) -> W,
     ) -> Result<BackupSummary, BackupError> {
-        back_up(&self.db, &self.dir.owner().cluster, options, begin)
+        back_up(&self.db, &self.dir.owner().cluster, options, open_writer)
     }
 
     /// Returns the number of log entries that are not applied, because of a crash or because they
@@ -124,7 +124,7 @@ impl StoppedStore {
     /// # Errors
     /// The log cannot be read.
     pub fn unapplied_entries(&self) -> Result<u64, OpenError> {
-        let path = self.dir.database();
+        let path = self.dir.database_path();
         let applied = read_applied(&self.db, &path)?;
         let last = last_log_id(&self.db, &path)?;
         Ok(unapplied_entries(&applied, last))
@@ -145,13 +145,13 @@ pub(crate) fn unapplied_entries(applied: &AppliedState, last: Option<LogId>) -> 
 pub(crate) fn open_database(path: &Path, create: bool) -> Result<Arc<Db>, OpenError> {
     Db::open(path, create)
         .map(Arc::new)
-        .map_err(|error| corrupt(path, &error))
+        .map_err(|error| corrupt_database_error(path, &error))
 }
 
 pub(crate) fn read_applied(db: &Db, path: &Path) -> Result<AppliedState, OpenError> {
     let applied: Option<AppliedState> = db
         .get_meta(keys::META_APPLIED)
-        .map_err(|error| corrupt(path, &error))?;
+        .map_err(|error| corrupt_database_error(path, &error))?;
     Ok(applied.unwrap_or_default())
 }
 
@@ -159,7 +159,7 @@ pub(crate) fn read_applied(db: &Db, path: &Path) -> Result<AppliedState, OpenErr
 pub(crate) fn last_log_id(db: &Db, path: &Path) -> Result<Option<LogId>, OpenError> {
     let purged: Option<LogId> = db
         .get_meta(keys::META_PURGED)
-        .map_err(|error| corrupt(path, &error))?;
+        .map_err(|error| corrupt_database_error(path, &error))?;
     let db = db.pin();
     let mut rows = db.rows(ColumnFamily::Log, None);
     rows.seek_to_last();
@@ -167,12 +167,13 @@ pub(crate) fn last_log_id(db: &Db, path: &Path) -> Result<Option<LogId>, OpenErr
         .value()
         .map(codec::decode)
         .transpose()
-        .map_err(|error| corrupt(path, &error))?;
-    rows.status().map_err(|error| corrupt(path, &error))?;
+        .map_err(|error| corrupt_database_error(path, &error))?;
+    rows.status()
+        .map_err(|error| corrupt_database_error(path, &error))?;
     Ok(last.map(|entry| entry.log_id).max(purged))
 }
 
-pub(crate) fn corrupt(path: &Path, reason: &dyn std::fmt::Display) -> OpenError {
+pub(crate) fn corrupt_database_error(path: &Path, reason: &dyn std::fmt::Display) -> OpenError {
     OpenError::CorruptDatabase {
         path: path.to_owned(),
         reason: reason.to_string(),

@@ -24,7 +24,7 @@ pub(crate) fn sibling_path(path: &Path, suffix: &str) -> Result<PathBuf, OpenErr
 ///
 /// # Errors
 /// Fails if another process uses the directory, or it is not a data directory.
-pub(crate) fn clear(staged: &Path) -> Result<Option<PathBuf>, OpenError> {
+pub(crate) fn remove_or_move_aside(staged: &Path) -> Result<Option<PathBuf>, OpenError> {
     if let Some(owner) = directory_owner(staged)? {
         // Fails while another process has locked the directory.
         drop(DataDir::open(staged, None, &Bootstrap::Never)?);

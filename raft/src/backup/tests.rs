@@ -4,7 +4,7 @@
 
 use proptest::prelude::*;
 
-use super::frame::{FORMAT, FRAME_BYTES, FrameWriter, Kind, MAGIC};
+use super::frame::{FORMAT, FRAME_BYTES, FrameKind, FrameWriter, MAGIC};
 use super::read::BackupPart;
 use super::*;
 use crate::codec;
@@ -31,7 +31,7 @@ fn row(key: impl Into<Bytes>, value: impl Into<Bytes>) -> BackupRecord {
     }
 }
 
-fn written(rows: &[BackupRecord], section: Option<&[u8]>) -> (Vec<u8>, BackupSummary) {
+fn write_backup(rows: &[BackupRecord], section: Option<&[u8]>) -> (Vec<u8>, BackupSummary) {
     let mut bytes = Vec::new();
     let mut writer = BackupWriter::begin(&mut bytes, header(9), section).unwrap();
     for row in rows {
@@ -48,7 +48,7 @@ fn verify(bytes: &[u8]) -> Result<BackupSummary, BackupError> {
 fn rows_of(bytes: &[u8]) -> Vec<BackupRecord> {
     let mut reader = BackupReader::open(bytes).unwrap();
     let mut rows = Vec::new();
-    while let BackupPart::Rows(more) = reader.next().unwrap() {
+    while let BackupPart::Records(more) = reader.next().unwrap() {
         rows.extend(more);
     }
     rows
@@ -56,8 +56,8 @@ fn rows_of(bytes: &[u8]) -> Vec<BackupRecord> {
 
 /// The format never changes.
 #[test]
-fn a_backup_keeps_its_bytes() {
-    let (bytes, summary) = written(&[row("a", "1"), row("b", "22")], Some(b"keys"));
+fn the_encoding_of_a_backup_matches_the_golden_bytes() {
+    let (bytes, summary) = write_backup(&[row("a", "1"), row("b", "22")], Some(b"keys"));
     let expected = GOLDEN.replace([' ', '\n'], "");
     assert_eq!(hex(&bytes), expected);
     assert_eq!(summary.file_bytes, bytes.len() as u64);
@@ -85,7 +85,7 @@ fn records_and_sections_are_read_back() {
     let mut random = vec![0; 2 * FRAME_BYTES];
     rand::fill(&mut random[..]);
     let rows = [many, vec![row("/z", random.clone())]].concat();
-    let (bytes, summary) = written(&rows, Some(&random));
+    let (bytes, summary) = write_backup(&rows, Some(&random));
     assert_eq!(verify(&bytes).unwrap(), summary);
     assert_eq!(summary.records, 20_001);
     assert_eq!(rows_of(&bytes), rows);
@@ -103,14 +103,14 @@ fn the_largest_record_fits_into_a_frame() {
     rand::fill(&mut value[..]);
     let small = row("a", vec![1; FRAME_BYTES - 100]);
     let key = vec![b'k'; crate::limits::KEY_BYTES_MAX];
-    let (bytes, summary) = written(&[small, row(key, value)], None);
+    let (bytes, summary) = write_backup(&[small, row(key, value)], None);
     assert_eq!(verify(&bytes).unwrap(), summary);
     assert!(!summary.has_section);
 }
 
 #[test]
 fn an_empty_section_differs_from_none() {
-    let (bytes, summary) = written(&[], Some(b""));
+    let (bytes, summary) = write_backup(&[], Some(b""));
     assert_eq!((summary.records, summary.has_section), (0, true));
     assert_eq!(verify(&bytes).unwrap(), summary);
     assert_eq!(
@@ -120,7 +120,7 @@ fn an_empty_section_differs_from_none() {
 }
 
 /// The offset of each frame, and of the end.
-fn frames(bytes: &[u8]) -> Vec<usize> {
+fn frame_offsets(bytes: &[u8]) -> Vec<usize> {
     let mut at = MAGIC.len() + 1;
     let mut frames = vec![at];
     while at < bytes.len() {
@@ -133,7 +133,7 @@ fn frames(bytes: &[u8]) -> Vec<usize> {
 
 #[test]
 fn a_truncation_at_any_byte_is_detected_with_its_position() {
-    let (bytes, _) = written(&[row("a", "1"), row("b", "2")], Some(b"keys"));
+    let (bytes, _) = write_backup(&[row("a", "1"), row("b", "2")], Some(b"keys"));
     for end in 0..bytes.len() {
         match verify(&bytes[..end]).expect_err("the backup is truncated") {
             BackupError::NotABackup => assert!(end < MAGIC.len()),
@@ -145,7 +145,7 @@ fn a_truncation_at_any_byte_is_detected_with_its_position() {
 
 #[test]
 fn a_change_of_any_bit_is_detected() {
-    let (bytes, _) = written(&[row("a", "1"), row("b", "2")], Some(b"keys"));
+    let (bytes, _) = write_backup(&[row("a", "1"), row("b", "2")], Some(b"keys"));
     for at in 0..bytes.len() {
         for bit in 0..8 {
             let mut bytes = bytes.clone();
@@ -163,8 +163,8 @@ fn frames_that_are_missing_repeated_or_swapped_are_detected() {
     let rows: Vec<BackupRecord> = (0..4)
         .map(|n| row(format!("{n}"), vec![n; FRAME_BYTES]))
         .collect();
-    let (bytes, _) = written(&rows, None);
-    let at = frames(&bytes);
+    let (bytes, _) = write_backup(&rows, None);
+    let at = frame_offsets(&bytes);
     assert_eq!(at.len(), 7, "a header, four frames of records, a trailer");
     let part = |n: usize| &bytes[at[n]..at[n + 1]];
     let head = &bytes[..at[1]];
@@ -191,11 +191,11 @@ fn frames_that_are_missing_repeated_or_swapped_are_detected() {
 }
 
 /// Builds a backup from these frames, each with a valid checksum.
-fn backup_of_frames(frames: &[(Kind, Vec<u8>)]) -> Vec<u8> {
+fn backup_of_frames(frames: &[(FrameKind, Vec<u8>)]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut writer = FrameWriter::begin(&mut bytes).unwrap();
     for (kind, contents) in frames {
-        writer.frame(*kind, contents).unwrap();
+        writer.write_frame(*kind, contents).unwrap();
     }
     writer.finish().unwrap();
     bytes
@@ -203,10 +203,10 @@ fn backup_of_frames(frames: &[(Kind, Vec<u8>)]) -> Vec<u8> {
 
 #[test]
 fn frames_that_do_not_belong_together_are_detected() {
-    let head = (Kind::Header, codec::encode(&header(9)));
+    let head = (FrameKind::Header, codec::encode(&header(9)));
     let records = |keys: &[&'static str]| {
         let rows: Vec<BackupRecord> = keys.iter().map(|key| row(*key, "v")).collect();
-        (Kind::Records, codec::encode(&rows))
+        (FrameKind::Records, codec::encode(&rows))
     };
     let trailer = |records, data_bytes| {
         let trailer = Trailer {
@@ -214,16 +214,16 @@ fn frames_that_do_not_belong_together_are_detected() {
             data_bytes,
             sha256: [7; 32],
         };
-        (Kind::Trailer, codec::encode(&trailer))
+        (FrameKind::Trailer, codec::encode(&trailer))
     };
-    let late = BackupRecord {
+    let newer_than_header = BackupRecord {
         record: Record {
             mod_revision: Revision(10),
             ..row("a", "v").record
         },
         ..row("a", "v")
     };
-    let late = (Kind::Records, codec::encode(&vec![late]));
+    let newer_than_header = (FrameKind::Records, codec::encode(&vec![newer_than_header]));
     for (frames, what) in [
         (
             vec![head.clone(), records(&["b", "a"]), trailer(2, 4)],
@@ -243,7 +243,7 @@ fn frames_that_do_not_belong_together_are_detected() {
             "\"a\" out of order",
         ),
         (
-            vec![head.clone(), late, trailer(1, 2)],
+            vec![head.clone(), newer_than_header, trailer(1, 2)],
             "inconsistent revisions",
         ),
         (
@@ -266,13 +266,13 @@ fn frames_that_do_not_belong_together_are_detected() {
             vec![
                 head.clone(),
                 records(&["a"]),
-                (Kind::Section, vec![1]),
+                (FrameKind::Section, vec![1]),
                 trailer(1, 2),
             ],
             "not at its expected position",
         ),
         (
-            vec![head.clone(), (Kind::Records, vec![1, 200, 1])],
+            vec![head.clone(), (FrameKind::Records, vec![1, 200, 1])],
             "cannot be decoded",
         ),
     ] {
@@ -287,7 +287,7 @@ fn frames_that_do_not_belong_together_are_detected() {
 fn foreign_and_newer_files_are_refused() {
     assert!(matches!(verify(b""), Err(BackupError::NotABackup)));
     assert!(matches!(verify(&[0; 100]), Err(BackupError::NotABackup)));
-    let (mut bytes, _) = written(&[], None);
+    let (mut bytes, _) = write_backup(&[], None);
     bytes[MAGIC.len()] = FORMAT + 1;
     assert!(matches!(
         verify(&bytes),
@@ -322,7 +322,7 @@ proptest! {
                 },
             })
             .collect();
-        let (mut bytes, summary) = written(&rows, section.as_deref());
+        let (mut bytes, summary) = write_backup(&rows, section.as_deref());
         prop_assert_eq!(verify(&bytes).unwrap(), summary);
         prop_assert_eq!(rows_of(&bytes), rows);
         let at = damage.index(bytes.len());

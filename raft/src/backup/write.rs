@@ -3,7 +3,7 @@
 
 use std::io::Write;
 
-use super::frame::{FRAME_BYTES, FrameWriter, Kind};
+use super::frame::{FRAME_BYTES, FrameKind, FrameWriter};
 use super::{BackupError, BackupHeader, BackupRecord, BackupSummary, Trailer, hex};
 use crate::codec;
 
@@ -27,13 +27,13 @@ impl<W: Write> BackupWriter<W> {
         section: Option<&[u8]>,
     ) -> Result<BackupWriter<W>, BackupError> {
         let mut frames = FrameWriter::begin(out)?;
-        frames.frame(Kind::Header, &codec::encode(&header))?;
+        frames.write_frame(FrameKind::Header, &codec::encode(&header))?;
         if let Some(section) = section {
             // An empty section is not the same as none.
             let mut pieces = section.chunks(FRAME_BYTES);
-            frames.frame(Kind::Section, pieces.next().unwrap_or_default())?;
+            frames.write_frame(FrameKind::Section, pieces.next().unwrap_or_default())?;
             for piece in pieces {
-                frames.frame(Kind::Section, piece)?;
+                frames.write_frame(FrameKind::Section, piece)?;
             }
         }
         Ok(BackupWriter {
@@ -55,7 +55,7 @@ impl<W: Write> BackupWriter<W> {
         self.rows_bytes += row.bytes();
         self.rows.push(row);
         // The encoding takes space too: many small records also fill a frame.
-        if self.rows_bytes + self.rows.len() * ROW_BYTES >= FRAME_BYTES {
+        if self.rows_bytes + self.rows.len() * RECORD_OVERHEAD_BYTES >= FRAME_BYTES {
             self.flush()?;
         }
         Ok(())
@@ -64,7 +64,7 @@ impl<W: Write> BackupWriter<W> {
     fn flush(&mut self) -> Result<(), BackupError> {
         self.encoded.clear();
         codec::encode_into(&mut self.encoded, &self.rows);
-        self.frames.frame(Kind::Records, &self.encoded)?;
+        self.frames.write_frame(FrameKind::Records, &self.encoded)?;
         self.rows.clear();
         self.rows_bytes = 0;
         Ok(())
@@ -81,7 +81,8 @@ impl<W: Write> BackupWriter<W> {
             data_bytes: self.data_bytes,
             sha256,
         };
-        self.frames.frame(Kind::Trailer, &codec::encode(&trailer))?;
+        self.frames
+            .write_frame(FrameKind::Trailer, &codec::encode(&trailer))?;
         Ok(BackupSummary {
             header: self.header,
             records: self.records,
@@ -94,4 +95,4 @@ impl<W: Write> BackupWriter<W> {
 }
 
 /// The encoding overhead of a record: revisions, expiry time and lengths.
-const ROW_BYTES: usize = 32;
+const RECORD_OVERHEAD_BYTES: usize = 32;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{commit, delete, pairs, put, read_changes, value};
+use super::{commit, delete, put, read_changes, string_pairs, value};
 use crate::limits::{HISTORY_PAGE_ROWS_MAX, TXN_OPS_MAX};
 use crate::{Change, KeyValue, Range, Revision, Store, StoreError};
 
@@ -26,7 +26,7 @@ pub(super) async fn earlier_revisions_can_be_read(store: &impl Store) {
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
             .collect();
-        assert_eq!(pairs(&page.kvs), expected, "at revision {revision}");
+        assert_eq!(string_pairs(&page.kvs), expected, "at revision {revision}");
         assert_eq!(Some(page.revision), at);
         for key in ["a", "a\0", "b", "c"] {
             let got = store.get(key.as_bytes(), at).unwrap();

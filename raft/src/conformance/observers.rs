@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{commit, delete, pairs, put, read_changes, within};
+use super::{commit, delete, put, read_changes, string_pairs, with_timeout};
 use crate::{Change, KeyValue, Observer, Range, Revision, StatePart, Store};
 
 #[derive(Default)]
@@ -16,12 +16,12 @@ struct RecordingObserver {
 }
 
 impl Observer for RecordingObserver {
-    fn replace(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
+    fn replace_state(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
         assert!(self.state_revision.lock().replace(revision).is_none());
         self.state.lock().extend(parts.into_iter().flatten());
     }
 
-    fn applied(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<Change>]) {
         assert!(!changes.is_empty());
         self.changes.lock().extend(changes.iter().cloned());
     }
@@ -45,38 +45,40 @@ pub(super) async fn observers_see_changes_before_writes_return(store: &impl Stor
     )
     .await;
     commit(store, vec![delete("/a/2")]).await;
-    let of_prefix = Arc::new(RecordingObserver::default());
-    let of_all_keys = Arc::new(RecordingObserver::default());
+    let prefix_observer = Arc::new(RecordingObserver::default());
+    let all_keys_observer = Arc::new(RecordingObserver::default());
     let prefix_registration = store
-        .observe(Range::prefix("/a/"), of_prefix.clone())
+        .observe(Range::prefix("/a/"), prefix_observer.clone())
         .unwrap();
-    let _all_registration = store.observe(Range::all(), of_all_keys.clone()).unwrap();
+    let _all_registration = store
+        .observe(Range::all(), all_keys_observer.clone())
+        .unwrap();
     assert_eq!(
-        pairs(&of_prefix.state.lock()),
+        string_pairs(&prefix_observer.state.lock()),
         [("/a/1".to_owned(), "1".to_owned())]
     );
-    assert_eq!(*of_prefix.state_revision.lock(), Some(Revision(2)));
-    assert_eq!(of_all_keys.state.lock().len(), 2);
+    assert_eq!(*prefix_observer.state_revision.lock(), Some(Revision(2)));
+    assert_eq!(all_keys_observer.state.lock().len(), 2);
 
     for n in 3..=20u64 {
         let key = if n % 2 == 0 { "/a/1" } else { "/b/1" };
         let revision = commit(store, vec![put(key, &n.to_string())]).await;
         assert_eq!(
-            of_all_keys.revisions().last(),
+            all_keys_observer.revisions().last(),
             Some(&revision.0),
             "the observer has the change before the write returns"
         );
         assert!(store.applied_revision() >= revision);
     }
-    assert_eq!(of_all_keys.revisions(), (3..=20).collect::<Vec<_>>());
+    assert_eq!(all_keys_observer.revisions(), (3..=20).collect::<Vec<_>>());
     assert_eq!(
-        of_prefix.revisions(),
+        prefix_observer.revisions(),
         (3..=20).filter(|n| n % 2 == 0).collect::<Vec<_>>()
     );
     drop(prefix_registration);
     commit(store, vec![put("/a/1", "x")]).await;
-    assert_eq!(of_prefix.revisions().last(), Some(&20));
-    assert_eq!(of_all_keys.revisions().last(), Some(&21));
+    assert_eq!(prefix_observer.revisions().last(), Some(&20));
+    assert_eq!(all_keys_observer.revisions().last(), Some(&21));
 }
 
 /// Observers that register during writes, and readers of changes, get every change once.
@@ -110,7 +112,7 @@ pub(super) async fn observers_that_register_during_writes_miss_nothing<S: Store>
         reads.push((from, upto, changes));
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    within("writing", writers.join_all()).await;
+    with_timeout("writing", writers.join_all()).await;
     for (observer, _registration) in &observers {
         let revision = observer
             .state_revision

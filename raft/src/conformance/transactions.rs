@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::{commit, delete, put, read_changes, txn, value, wait_for_revision, within};
+use super::{commit, delete, put, read_changes, txn, value, wait_for_revision, with_timeout};
 use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::{
     Change, Observer, Op, Precondition, Range, Revision, StatePart, Store, StoreError, Txn,
@@ -236,7 +236,7 @@ pub(super) async fn concurrent_transactions_are_isolated<S: Store>(store: Arc<S>
             revisions
         });
     }
-    let mut revisions: Vec<u64> = within("writing", writers.join_all()).await.concat();
+    let mut revisions: Vec<u64> = with_timeout("writing", writers.join_all()).await.concat();
     revisions.sort_unstable();
     let total = (WRITERS * WRITES) as u64;
     assert_eq!(revisions, (1..=total).collect::<Vec<_>>());
@@ -254,15 +254,15 @@ pub(super) async fn concurrent_transactions_are_isolated<S: Store>(store: Arc<S>
 struct NoObserver;
 
 impl Observer for NoObserver {
-    fn replace(&self, _parts: Vec<StatePart<'_>>, _revision: Revision) {}
+    fn replace_state(&self, _parts: Vec<StatePart<'_>>, _revision: Revision) {}
 
-    fn applied(&self, _changes: &[Arc<Change>]) {}
+    fn apply_changes(&self, _changes: &[Arc<Change>]) {}
 }
 
 /// After the shutdown nothing is written, and requests get an error.
 pub(super) async fn a_closed_store_refuses_requests(store: &impl Store) {
     commit(store, vec![put("a", "1")]).await;
-    within("the shutdown", store.shutdown()).await;
+    with_timeout("the shutdown", store.shutdown()).await;
     let error = store.txn(txn(vec![put("a", "2")])).await.unwrap_err();
     assert!(matches!(error, StoreError::Closed), "{error}");
     assert_eq!(error.write_certainty(), WriteCertainty::NotWritten);
@@ -275,5 +275,5 @@ pub(super) async fn a_closed_store_refuses_requests(store: &impl Store) {
         store.observe(Range::all(), Arc::new(NoObserver)),
         Err(StoreError::Closed)
     ));
-    within("the second shutdown", store.shutdown()).await;
+    with_timeout("the second shutdown", store.shutdown()).await;
 }

@@ -7,10 +7,10 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use super::leader_client::LeaderReply;
-use super::membership::{leader_of, member_reports};
+use super::membership::{current_leader_id, member_reports};
 use super::node::NodeHandle;
 use super::transport::{MemberReport, PeerRequest, PeerResponse};
-use crate::limits::{LEADER_RETRY_INTERVAL, LEADERSHIP_TRANSFER_MAX, MEMBER_CHANGE_TIMEOUT};
+use crate::limits::{LEADER_RETRY_INTERVAL, LEADERSHIP_TRANSFER_TIMEOUT, MEMBER_CHANGE_TIMEOUT};
 use crate::{ClusterError, MemberStatus, Role, StoreError};
 
 /// The interval at which a leadership transfer is requested again.
@@ -19,8 +19,8 @@ const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// The members, as the leader knows them.
 pub(crate) async fn members(node: &NodeHandle) -> Result<Vec<MemberStatus>, ClusterError> {
     match call_leader(node, || PeerRequest::Members).await? {
-        PeerResponse::Members(members) => Ok(members.into_iter().map(status).collect()),
-        other => Err(unexpected(other)),
+        PeerResponse::Members(members) => Ok(members.into_iter().map(member_status).collect()),
+        other => Err(unexpected_response_error(other)),
     }
 }
 
@@ -35,7 +35,7 @@ pub(crate) async fn remove_member(node: &NodeHandle, id: u64) -> Result<(), Clus
     match call_leader(node, move || PeerRequest::Remove(id)).await? {
         PeerResponse::Done => Ok(()),
         PeerResponse::Refused(reason) => Err(ClusterError::Refused { reason }),
-        other => Err(unexpected(other)),
+        other => Err(unexpected_response_error(other)),
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn transfer_leadership(node: &NodeHandle) {
         return;
     };
     tracing::info!(to = successor.member.name, "transferring the leadership");
-    let deadline = Instant::now() + LEADERSHIP_TRANSFER_MAX;
+    let deadline = Instant::now() + LEADERSHIP_TRANSFER_TIMEOUT;
     let mut requested_at = Instant::now();
     let mut transferred = raft.trigger().transfer_leader(successor.id).await;
     let mut metrics = raft.server_metrics();
@@ -65,7 +65,7 @@ pub(crate) async fn transfer_leadership(node: &NodeHandle) {
             );
             return;
         }
-        if leader_of(raft).is_some_and(|leader| leader != own_id) {
+        if current_leader_id(raft).is_some_and(|leader| leader != own_id) {
             return;
         }
         // Repeats the request, because the target may have been too busy.
@@ -85,7 +85,7 @@ async fn call_leader(
     node: &NodeHandle,
     request: impl Fn() -> PeerRequest + Send + Sync,
 ) -> Result<PeerResponse, ClusterError> {
-    let deadline = node.leader_client.deadline();
+    let deadline = node.leader_client.leader_wait_deadline();
     loop {
         let reply = node
             .leader_client
@@ -98,7 +98,9 @@ async fn call_leader(
                     PeerRequest::Members => node.membership.report(raft),
                     PeerRequest::Remove(id) => node.membership.remove(raft, id).await,
                     other => {
-                        return Err(unexpected(PeerResponse::Unavailable(format!("{other:?}"))));
+                        return Err(unexpected_response_error(PeerResponse::Unavailable(
+                            format!("{other:?}"),
+                        )));
                     }
                 }
             }
@@ -115,7 +117,7 @@ async fn call_leader(
     }
 }
 
-fn status(report: MemberReport) -> MemberStatus {
+fn member_status(report: MemberReport) -> MemberStatus {
     MemberStatus {
         id: report.id,
         member: report.member,
@@ -131,7 +133,7 @@ fn status(report: MemberReport) -> MemberStatus {
     }
 }
 
-fn unexpected(response: PeerResponse) -> ClusterError {
+fn unexpected_response_error(response: PeerResponse) -> ClusterError {
     ClusterError::Store(match response {
         PeerResponse::NotLeader(leader) => StoreError::NotLeader { leader },
         PeerResponse::Unavailable(reason) => StoreError::Unavailable { reason },

@@ -17,10 +17,10 @@ use tokio::time::Instant;
 use super::Raft;
 
 /// How long a measured timer delay stays in effect.
-const LATENESS_KEPT: Duration = Duration::from_secs(60);
+const TIMER_DELAY_WINDOW: Duration = Duration::from_secs(60);
 /// The tolerated silence of the leader, as a multiple of the timer delay: it covers the delays on
 /// both members, and one lost heartbeat after each.
-const SILENCE_PER_LATENESS: u32 = 4;
+const SILENCE_PER_TIMER_DELAY: u32 = 4;
 /// The maximum delay of an election.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
@@ -32,7 +32,7 @@ pub(super) struct ElectionGuard {
 
 impl ElectionGuard {
     /// Records that the current leader has sent entries or a heartbeat.
-    pub(super) fn leader_contacted(&self) {
+    pub(super) fn record_leader_contact(&self) {
         *self.last_append.lock() = Some(Instant::now());
     }
 
@@ -40,9 +40,9 @@ impl ElectionGuard {
     /// dropped.
     pub(super) async fn run(&self, raft: &Raft, heartbeat: Duration) {
         let mut metrics = raft.server_metrics();
-        let mut lateness = Lateness::default();
+        let mut timer_delay = TimerDelay::default();
         loop {
-            if !follows_others(raft) {
+            if !is_non_leader_with_peers(raft) {
                 raft.runtime_config().elect(true);
                 if metrics.changed().await.is_err() {
                     // Raft has shut down; the caller drops this future.
@@ -53,15 +53,15 @@ impl ElectionGuard {
             let due = Instant::now() + heartbeat;
             tokio::time::sleep_until(due).await;
             let now = Instant::now();
-            lateness.record(now, now - due);
+            timer_delay.record(now, now - due);
             let silence = self.last_append.lock().map_or(SILENCE_MAX, |at| now - at);
             raft.runtime_config()
-                .elect(silence >= lateness.tolerated_silence(now, heartbeat));
+                .elect(silence >= timer_delay.tolerated_silence(now, heartbeat));
         }
     }
 }
 
-fn follows_others(raft: &Raft) -> bool {
+fn is_non_leader_with_peers(raft: &Raft) -> bool {
     let metrics = raft.server_metrics();
     let state = metrics.borrow_watched().state;
     state != ServerState::Leader && raft.voter_ids().count() > 1
@@ -69,9 +69,9 @@ fn follows_others(raft: &Raft) -> bool {
 
 /// The largest delay of a timer within the last minute, as `(measured at, delay)`.
 #[derive(Default)]
-struct Lateness(Option<(Instant, Duration)>);
+struct TimerDelay(Option<(Instant, Duration)>);
 
-impl Lateness {
+impl TimerDelay {
     fn record(&mut self, now: Instant, late: Duration) {
         if self.current(now) <= late {
             self.0 = Some((now, late));
@@ -80,7 +80,7 @@ impl Lateness {
 
     fn current(&self, now: Instant) -> Duration {
         match self.0 {
-            Some((at, late)) if now - at < LATENESS_KEPT => late,
+            Some((at, late)) if now - at < TIMER_DELAY_WINDOW => late,
             _ => Duration::ZERO,
         }
     }
@@ -92,7 +92,7 @@ impl Lateness {
         if late < heartbeat {
             return Duration::ZERO;
         }
-        (late * SILENCE_PER_LATENESS).min(SILENCE_MAX)
+        (late * SILENCE_PER_TIMER_DELAY).min(SILENCE_MAX)
     }
 }
 
@@ -105,20 +105,20 @@ mod tests {
     #[test]
     fn only_late_timers_delay_elections_and_only_for_a_while() {
         let start = Instant::now();
-        let mut lateness = Lateness::default();
-        let tolerated = |lateness: &Lateness, after: u64| {
-            lateness.tolerated_silence(start + Duration::from_secs(after), HEARTBEAT)
+        let mut timer_delay = TimerDelay::default();
+        let tolerated = |timer_delay: &TimerDelay, after: u64| {
+            timer_delay.tolerated_silence(start + Duration::from_secs(after), HEARTBEAT)
         };
-        lateness.record(start, Duration::from_millis(5));
-        assert_eq!(tolerated(&lateness, 0), Duration::ZERO);
+        timer_delay.record(start, Duration::from_millis(5));
+        assert_eq!(tolerated(&timer_delay, 0), Duration::ZERO);
 
-        lateness.record(start, Duration::from_millis(250));
-        lateness.record(start + Duration::from_secs(1), Duration::from_millis(1));
-        assert_eq!(tolerated(&lateness, 59), Duration::from_secs(1));
-        assert_eq!(tolerated(&lateness, 60), Duration::ZERO);
+        timer_delay.record(start, Duration::from_millis(250));
+        timer_delay.record(start + Duration::from_secs(1), Duration::from_millis(1));
+        assert_eq!(tolerated(&timer_delay, 59), Duration::from_secs(1));
+        assert_eq!(tolerated(&timer_delay, 60), Duration::ZERO);
 
         // A machine that was suspended does not wait for hours.
-        lateness.record(start, Duration::from_secs(7200));
-        assert_eq!(tolerated(&lateness, 0), SILENCE_MAX);
+        timer_delay.record(start, Duration::from_secs(7200));
+        assert_eq!(tolerated(&timer_delay, 0), SILENCE_MAX);
     }
 }

@@ -179,7 +179,7 @@ impl PeerTransport for GrpcTransport {
         }
     }
 
-    async fn snapshot(
+    async fn send_snapshot(
         &self,
         target: &PeerTarget,
         vote: Vote,
@@ -213,7 +213,7 @@ fn decode(body: &[u8]) -> Result<PeerResponse, PeerCallError> {
 }
 
 fn call_error(target: &PeerTarget, status: &Status) -> PeerCallError {
-    let reason = format!("{}: {}", target.address, reason_of(status));
+    let reason = format!("{}: {}", target.address, message_with_sources(status));
     match status.code() {
         Code::PermissionDenied => PeerCallError::Rejected(reason),
         // gRPC uses this code both for a failed connect and for a broken connection. Only after a
@@ -240,7 +240,7 @@ fn never_connected(status: &Status) -> bool {
 }
 
 /// The message of a status with its error sources, which are the only place for TLS errors.
-fn reason_of(status: &Status) -> String {
+fn message_with_sources(status: &Status) -> String {
     let mut reason = status.message().to_owned();
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
@@ -317,13 +317,13 @@ struct PeerService {
 
 impl PeerService {
     #[allow(clippy::result_large_err, reason = "tonic's own error type")]
-    fn checked(&self, envelope: &Envelope) -> Result<&Arc<PeerHandler>, Status> {
+    fn handler_for_envelope(&self, envelope: &Envelope) -> Result<&Arc<PeerHandler>, Status> {
         let handler = self
             .handler
             .get()
             .ok_or_else(|| Status::failed_precondition("this master is still starting"))?;
         handler
-            .check(&envelope.cluster, envelope.to)
+            .check_recipient(&envelope.cluster, envelope.to)
             .map_err(Status::permission_denied)?;
         Ok(handler)
     }
@@ -346,7 +346,7 @@ impl Peer for PeerService {
         request: tonic::Request<Envelope>,
     ) -> Result<tonic::Response<Answer>, Status> {
         let envelope = request.into_inner();
-        let handler = self.checked(&envelope)?;
+        let handler = self.handler_for_envelope(&envelope)?;
         let request: PeerRequest = codec::decode(&envelope.body).map_err(malformed)?;
         Ok(response(&handler.handle(envelope.from, request).await))
     }
@@ -361,7 +361,7 @@ impl Peer for PeerService {
             .await?
             .and_then(|part| part.envelope)
             .ok_or_else(|| malformed("a snapshot without an envelope"))?;
-        let handler = self.checked(&first)?;
+        let handler = self.handler_for_envelope(&first)?;
         let vote: Vote = codec::decode(&first.body).map_err(malformed)?;
         let parts = parts.map(|part| part.map(|part| part.chunk).map_err(io::Error::other));
         let installed = handler.install_snapshot(vote, parts).await;

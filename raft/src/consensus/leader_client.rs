@@ -31,12 +31,12 @@ pub(crate) struct LeaderClient {
 #[derive(Debug, Default)]
 pub(super) struct LeaderWait {
     /// Whether the last request found no leader.
-    failed: AtomicBool,
+    last_wait_failed: AtomicBool,
 }
 
 impl LeaderWait {
-    fn time_max(&self) -> Duration {
-        if self.failed.load(Ordering::Relaxed) {
+    fn timeout(&self) -> Duration {
+        if self.last_wait_failed.load(Ordering::Relaxed) {
             LEADER_WAIT_OUTAGE_MAX
         } else {
             LEADER_WAIT_MAX
@@ -45,8 +45,10 @@ impl LeaderWait {
 
     fn record<T>(&self, result: &Result<T, StoreError>) {
         match result {
-            Ok(_) => self.failed.store(false, Ordering::Relaxed),
-            Err(StoreError::Unavailable { .. }) => self.failed.store(true, Ordering::Relaxed),
+            Ok(_) => self.last_wait_failed.store(false, Ordering::Relaxed),
+            Err(StoreError::Unavailable { .. }) => {
+                self.last_wait_failed.store(true, Ordering::Relaxed)
+            }
             Err(_) => {}
         }
     }
@@ -63,7 +65,7 @@ pub(super) enum LeaderReply {
 
 impl LeaderClient {
     /// The leader, as far as this member knows.
-    fn target(&self) -> Option<PeerTarget> {
+    fn current_leader(&self) -> Option<PeerTarget> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let id = metrics.current_leader?;
@@ -75,12 +77,12 @@ impl LeaderClient {
     }
 
     /// The deadline until which a new request waits for a leader.
-    pub(super) fn deadline(&self) -> Instant {
-        Instant::now() + self.wait.time_max()
+    pub(super) fn leader_wait_deadline(&self) -> Instant {
+        Instant::now() + self.wait.timeout()
     }
 
     /// Records whether a request found a leader, which decides how long the next ones wait.
-    pub(super) fn record<T>(&self, result: &Result<T, StoreError>) {
+    pub(super) fn record_outcome<T>(&self, result: &Result<T, StoreError>) {
         self.wait.record(result);
     }
 
@@ -112,7 +114,7 @@ impl LeaderClient {
     ) -> Result<LeaderReply, StoreError> {
         let mut last_failure = "no leader is known".to_owned();
         loop {
-            if let Some(target) = self.target() {
+            if let Some(target) = self.current_leader() {
                 if target.id == self.core.identity.node_id {
                     if self.raft.is_leader() {
                         return Ok(LeaderReply::Local);
@@ -178,13 +180,13 @@ mod tests {
     #[test]
     fn only_the_first_request_without_a_leader_waits_for_long() {
         let wait = LeaderWait::default();
-        assert_eq!(wait.time_max(), LEADER_WAIT_MAX);
+        assert_eq!(wait.timeout(), LEADER_WAIT_MAX);
         wait.record::<()>(&Err(unavailable("there is no leader")));
-        assert_eq!(wait.time_max(), LEADER_WAIT_OUTAGE_MAX);
+        assert_eq!(wait.timeout(), LEADER_WAIT_OUTAGE_MAX);
         // This error does not say whether there was a leader.
         wait.record::<()>(&Err(StoreError::Closed));
-        assert_eq!(wait.time_max(), LEADER_WAIT_OUTAGE_MAX);
+        assert_eq!(wait.timeout(), LEADER_WAIT_OUTAGE_MAX);
         wait.record(&Ok(()));
-        assert_eq!(wait.time_max(), LEADER_WAIT_MAX);
+        assert_eq!(wait.timeout(), LEADER_WAIT_MAX);
     }
 }

@@ -20,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A leader that no quorum has acknowledged for this long alternates: no heartbeats for twice this
 /// time (enough for an election), then heartbeats for this time. The value exceeds the delays on a
 /// busy machine.
-const UNANSWERED_MAX: Duration = Duration::from_millis(500);
+const QUORUM_ACK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Measures how long the current term has lasted. It holds the term and the time at which it was first seen.
 #[derive(Default)]
@@ -46,12 +46,12 @@ impl TermClock {
 pub(super) async fn publish(raft: &Raft, leadership: &watch::Sender<Leadership>) {
     let mut metrics = raft.server_metrics();
     loop {
-        let mut current = observe(raft);
-        if current.leads && leadership.borrow().term != current.term {
+        let mut current = current_leadership(raft);
+        if current.is_leader && leadership.borrow().term != current.term {
             // A leader is published only after it has applied the entries that earlier leaders
             // committed.
             let confirmed = read_index::confirm_as_leader(raft).await.is_ok();
-            current.leads = confirmed && observe(raft).term == current.term;
+            current.is_leader = confirmed && current_leadership(raft).term == current.term;
         }
         leadership.send_if_modified(|published| {
             let differs = *published != current;
@@ -59,7 +59,7 @@ pub(super) async fn publish(raft: &Raft, leadership: &watch::Sender<Leadership>)
             differs
         });
         let check = async {
-            if leads_others(raft) {
+            if is_leader_with_peers(raft) {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             } else {
                 std::future::pending::<()>().await;
@@ -81,9 +81,9 @@ pub(super) async fn publish(raft: &Raft, leadership: &watch::Sender<Leadership>)
 pub(super) async fn pause_heartbeats_without_quorum(raft: &Raft) {
     let mut metrics = raft.server_metrics();
     loop {
-        let pause = pauses_heartbeats(time_without_quorum(raft));
+        let pause = should_pause_heartbeats(time_without_quorum(raft));
         raft.runtime_config().heartbeat(!pause);
-        if leads_others(raft) {
+        if is_leader_with_peers(raft) {
             tokio::time::sleep(CHECK_INTERVAL).await;
         } else if metrics.changed().await.is_err() {
             // Raft has shut down; the caller drops this future.
@@ -92,24 +92,24 @@ pub(super) async fn pause_heartbeats_without_quorum(raft: &Raft) {
     }
 }
 
-/// Counts periods of [`UNANSWERED_MAX`]: heartbeats are sent in the first of every three.
-fn pauses_heartbeats(without_quorum: Duration) -> bool {
-    let turn = without_quorum.as_millis() / UNANSWERED_MAX.as_millis();
-    !turn.is_multiple_of(3)
+/// Counts periods of [`QUORUM_ACK_TIMEOUT`]: heartbeats are sent in the first of every three.
+fn should_pause_heartbeats(without_quorum: Duration) -> bool {
+    let period = without_quorum.as_millis() / QUORUM_ACK_TIMEOUT.as_millis();
+    !period.is_multiple_of(3)
 }
 
-fn leads_others(raft: &Raft) -> bool {
+fn is_leader_with_peers(raft: &Raft) -> bool {
     raft.is_leader() && raft.voter_ids().count() > 1
 }
 
 /// Whether a quorum has acknowledged this leader recently.
 pub(super) fn has_quorum(raft: &Raft) -> bool {
-    time_without_quorum(raft) < UNANSWERED_MAX
+    time_without_quorum(raft) < QUORUM_ACK_TIMEOUT
 }
 
 /// The time since a quorum last acknowledged this leader. A sole voter is its own quorum.
 fn time_without_quorum(raft: &Raft) -> Duration {
-    if !leads_others(raft) {
+    if !is_leader_with_peers(raft) {
         return Duration::ZERO;
     }
     let metrics = raft.metrics();
@@ -118,7 +118,7 @@ fn time_without_quorum(raft: &Raft) -> Duration {
     acked.map_or(Duration::ZERO, |acked| acked.elapsed())
 }
 
-fn observe(raft: &Raft) -> Leadership {
+fn current_leadership(raft: &Raft) -> Leadership {
     let isolated = time_without_quorum(raft) > QUORUM_SILENCE_MAX;
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -126,6 +126,6 @@ fn observe(raft: &Raft) -> Leadership {
     Leadership {
         term: metrics.current_term,
         leader: metrics.current_leader.filter(|_| !(leads && isolated)),
-        leads: leads && !isolated,
+        is_leader: leads && !isolated,
     }
 }

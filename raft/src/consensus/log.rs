@@ -28,7 +28,7 @@ pub(crate) use self::extents::Retention;
 use super::log_thread::{Completion, LogJob, LogOperation, LogThread};
 use super::store_core::StoreCore;
 use crate::codec;
-use crate::limits::{APPEND_BYTES_MAX, LOG_EXTENT_BYTES, LOG_MEMORY_BYTES_MAX};
+use crate::limits::{APPEND_BYTES_MAX, LOG_CACHE_BYTES_MAX, LOG_EXTENT_BYTES};
 use crate::platform;
 use crate::snapshot::ReceivedSnapshot;
 use crate::storage::state::AppliedState;
@@ -44,9 +44,9 @@ struct LogInner {
     thread: LogThread,
     index: Mutex<LogIndex>,
     /// Entries up to this index are in the database.
-    durable: Arc<AtomicU64>,
+    durable_index: Arc<AtomicU64>,
     /// Notified when a snapshot was installed, or failed to be.
-    installed: Notify,
+    snapshot_installed: Notify,
 }
 
 /// The in-memory metadata of the log.
@@ -55,13 +55,13 @@ struct LogIndex {
     last: Option<LogId>,
     vote: Option<Vote>,
     /// The last entry whose effects are in the state.
-    applied: u64,
+    applied_index: u64,
     cache: EntryCache,
     extents: Extents,
     /// The log is considered for purging when it has become bigger than this.
     purge_check_bytes: u64,
     /// Whether installing a snapshot has failed.
-    failed: bool,
+    snapshot_install_failed: bool,
 }
 
 /// The newest entries, without gaps, up to the last. Each is paired with its encoded size in bytes.
@@ -77,13 +77,13 @@ impl EntryCache {
         self.entries.push_back((entry, bytes));
     }
 
-    fn first(&self) -> Option<u64> {
+    fn first_index(&self) -> Option<u64> {
         Some(self.entries.front()?.0.log_id.index)
     }
 
     /// Evicts entries up to an index, until the remaining entries take at most `bytes_kept`.
     fn evict_upto(&mut self, index: u64, bytes_kept: usize) {
-        while self.bytes > bytes_kept && self.first().is_some_and(|first| first <= index) {
+        while self.bytes > bytes_kept && self.first_index().is_some_and(|first| first <= index) {
             if let Some((_, bytes)) = self.entries.pop_front() {
                 self.bytes -= bytes;
             }
@@ -104,7 +104,7 @@ impl EntryCache {
 
     /// Returns the entries `start..end`, up to about `bytes_max`. `start` must be in the cache.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> Vec<Entry> {
-        let first = self.first().unwrap_or(u64::MAX);
+        let first = self.first_index().unwrap_or(u64::MAX);
         let skip = usize::try_from(start.saturating_sub(first)).unwrap_or(usize::MAX);
         let mut bytes_read = 0;
         self.entries
@@ -136,14 +136,14 @@ impl RaftLog {
                 purged,
                 last,
                 vote,
-                applied: 0,
+                applied_index: 0,
                 cache: EntryCache::default(),
                 extents,
                 purge_check_bytes: 0,
-                failed: false,
+                snapshot_install_failed: false,
             }),
-            durable: Arc::new(AtomicU64::new(last.map_or(0, |last| last.index))),
-            installed: Notify::new(),
+            durable_index: Arc::new(AtomicU64::new(last.map_or(0, |last| last.index))),
+            snapshot_installed: Notify::new(),
         })))
     }
 
@@ -160,19 +160,19 @@ impl RaftLog {
     /// `bytes_max` and should be considered for purging.
     pub(crate) fn set_applied(&self, index: u64, has_other_members: bool, bytes_max: u64) -> bool {
         let mut state = self.0.index.lock();
-        state.applied = state.applied.max(index);
+        state.applied_index = state.applied_index.max(index);
         let bytes_kept = if has_other_members {
-            LOG_MEMORY_BYTES_MAX
+            LOG_CACHE_BYTES_MAX
         } else {
             0
         };
         // With other members an entry can be committed before it is written here.
-        let durable = self.0.durable.load(Ordering::Acquire);
+        let durable = self.0.durable_index.load(Ordering::Acquire);
         state.cache.evict_upto(index.min(durable), bytes_kept);
         let bytes = state.extents.bytes();
         let purge = bytes > bytes_max.max(state.purge_check_bytes);
         if purge {
-            state.purge_check_bytes = bytes + platform::byte_limit(LOG_EXTENT_BYTES);
+            state.purge_check_bytes = bytes + platform::scaled_byte_limit(LOG_EXTENT_BYTES);
         }
         purge
     }
@@ -180,9 +180,10 @@ impl RaftLog {
     /// The entry up to which the log may be purged now, if any.
     pub(crate) fn purge_point(&self, mut retention: Retention) -> Option<LogId> {
         let mut state = self.0.index.lock();
-        retention.applied = retention.applied.min(state.applied);
+        retention.applied_index = retention.applied_index.min(state.applied_index);
         let upto = state.extents.purge_point(&retention, Instant::now());
-        state.purge_check_bytes = state.extents.bytes() + platform::byte_limit(LOG_EXTENT_BYTES);
+        state.purge_check_bytes =
+            state.extents.bytes() + platform::scaled_byte_limit(LOG_EXTENT_BYTES);
         upto
     }
 
@@ -192,7 +193,10 @@ impl RaftLog {
     }
 
     /// Replaces the state by a received one, between two writes of the log.
-    pub(crate) async fn install(&self, received: ReceivedSnapshot) -> io::Result<AppliedState> {
+    pub(crate) async fn install_snapshot(
+        &self,
+        received: ReceivedSnapshot,
+    ) -> io::Result<AppliedState> {
         let last = received.last();
         let (applied, outcome) = oneshot::channel();
         let core = Arc::clone(&self.0.core);
@@ -203,7 +207,7 @@ impl RaftLog {
             Ok(())
         };
         let work = LogOperation::Exclusive(Box::new(install));
-        let installed = match self.work(work).await {
+        let installed = match self.run_on_log_thread(work).await {
             Ok(()) => outcome.await.map_err(io::Error::other),
             Err(error) => Err(error),
         };
@@ -211,11 +215,11 @@ impl RaftLog {
             let mut state = self.0.index.lock();
             match &installed {
                 Ok(_) => state.set_purged(last),
-                Err(_) => state.failed = true,
+                Err(_) => state.snapshot_install_failed = true,
             }
-            self.0.durable.fetch_max(last.index, Ordering::AcqRel);
+            self.0.durable_index.fetch_max(last.index, Ordering::AcqRel);
         }
-        self.0.installed.notify_waiters();
+        self.0.snapshot_installed.notify_waiters();
         installed
     }
 
@@ -223,10 +227,10 @@ impl RaftLog {
     /// installed.
     async fn wait_contiguous(&self, index: u64) -> io::Result<()> {
         loop {
-            let installed = self.0.installed.notified();
+            let installed = self.0.snapshot_installed.notified();
             {
                 let state = self.0.index.lock();
-                if state.failed {
+                if state.snapshot_install_failed {
                     return Err(io::Error::other("a snapshot could not be installed"));
                 }
                 if state.last.map_or(0, |last| last.index + 1) >= index {
@@ -243,17 +247,17 @@ impl RaftLog {
         durable: bool,
         add: impl FnOnce(&mut WriteBatch) + Send + 'static,
     ) -> io::Result<()> {
-        self.work(LogOperation::Write {
+        self.run_on_log_thread(LogOperation::Write {
             add: Box::new(add),
             durable,
         })
         .await
     }
 
-    async fn work(&self, work: LogOperation) -> io::Result<()> {
+    async fn run_on_log_thread(&self, work: LogOperation) -> io::Result<()> {
         let (done, written) = oneshot::channel();
         self.0.thread.send(LogJob {
-            work,
+            operation: work,
             completion: Completion::Caller(done),
         })?;
         written
@@ -268,13 +272,13 @@ impl RaftLog {
         loop {
             let stored_end = {
                 let state = self.0.index.lock();
-                let first = state.cache.first().unwrap_or(u64::MAX);
+                let first = state.cache.first_index().unwrap_or(u64::MAX);
                 if start >= first {
                     return Ok(state.cache.read(start, end, bytes_max));
                 }
                 end.min(first)
             };
-            let (mut entries, bytes) = self.stored(start, stored_end, bytes_max)?;
+            let (mut entries, bytes) = self.read_from_db(start, stored_end, bytes_max)?;
             if bytes >= bytes_max || stored_end >= end {
                 return Ok(entries);
             }
@@ -285,7 +289,7 @@ impl RaftLog {
             }
             let state = self.0.index.lock();
             // The next entries may have been evicted meanwhile. Then the next call reads them.
-            if state.cache.first() == Some(stored_end) {
+            if state.cache.first_index() == Some(stored_end) {
                 entries.append(&mut state.cache.read(stored_end, end, bytes_max - bytes));
             }
             return Ok(entries);
@@ -293,7 +297,12 @@ impl RaftLog {
     }
 
     /// Reads the entries `start..end` from the database, and returns them with their size in bytes.
-    fn stored(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<(Vec<Entry>, usize)> {
+    fn read_from_db(
+        &self,
+        start: u64,
+        end: u64,
+        bytes_max: usize,
+    ) -> io::Result<(Vec<Entry>, usize)> {
         let db = self.0.core.state.db.pin();
         let mut rows = db.rows(ColumnFamily::Log, Some(keys::log(end).to_vec()));
         rows.seek(keys::log(start));
@@ -347,7 +356,7 @@ fn scan_entries(db: &Db, purged: Option<&LogId>) -> io::Result<Extents> {
         entries += 1;
         bytes += value.len() as u64;
         // An extent is a run of entries that is purged as a unit. Only its last entry is decoded.
-        if bytes >= platform::byte_limit(LOG_EXTENT_BYTES) {
+        if bytes >= platform::scaled_byte_limit(LOG_EXTENT_BYTES) {
             let entry: Entry = codec::decode(value).map_err(invalid_data)?;
             extents.load(entry.log_id, entries, bytes, now);
             (entries, bytes) = (0, 0);
@@ -495,7 +504,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             }
         }
         self.0.thread.send(LogJob {
-            work: LogOperation::Write {
+            operation: LogOperation::Write {
                 add: Box::new(move |batch| {
                     for (index, row) in rows {
                         batch.put(ColumnFamily::Log, keys::log(index), row);
@@ -505,8 +514,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             },
             completion: Completion::Appended {
                 callback,
-                upto,
-                durable: Arc::clone(&self.0.durable),
+                last_index: upto,
+                durable_index: Arc::clone(&self.0.durable_index),
             },
         })
     }
@@ -529,7 +538,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         .await?;
         // The entries that will replace the truncated ones are not durable yet.
         let kept = last.map_or(0, |last| last.index);
-        self.0.durable.fetch_min(kept, Ordering::AcqRel);
+        self.0.durable_index.fetch_min(kept, Ordering::AcqRel);
         Ok(())
     }
 

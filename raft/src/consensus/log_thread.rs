@@ -24,8 +24,8 @@ pub(super) enum Completion {
     /// Notifies Raft of appended entries, and updates the index of the last durable entry.
     Appended {
         callback: IOFlushed<TypeConfig>,
-        upto: u64,
-        durable: Arc<AtomicU64>,
+        last_index: u64,
+        durable_index: Arc<AtomicU64>,
     },
     /// Notifies a waiting caller.
     Caller(oneshot::Sender<io::Result<()>>),
@@ -36,8 +36,8 @@ impl Completion {
         match self {
             Completion::Appended {
                 callback,
-                upto,
-                durable,
+                last_index: upto,
+                durable_index: durable,
             } => {
                 if result.is_ok() {
                     durable.fetch_max(upto, Ordering::AcqRel);
@@ -70,7 +70,7 @@ pub(super) enum LogOperation {
 
 /// A job for the thread.
 pub(super) struct LogJob {
-    pub(super) work: LogOperation,
+    pub(super) operation: LogOperation,
     pub(super) completion: Completion,
 }
 
@@ -112,7 +112,7 @@ enum LogStep {
 
 impl BatchHandler<LogJob> for LogWriter {
     async fn handle(&self, mut jobs: VecDeque<LogJob>) -> bool {
-        while let Some(step) = self.next(&mut jobs) {
+        while let Some(step) = self.next_step(&mut jobs) {
             let succeeded = match step {
                 LogStep::Exclusive(work, completion) => self.run_exclusive(work, completion),
                 LogStep::Write(WriteGroup {
@@ -138,13 +138,17 @@ impl BatchHandler<LogJob> for LogWriter {
 
 impl LogWriter {
     /// Takes the next step from the queue. Consecutive writes form one step.
-    fn next(&self, jobs: &mut VecDeque<LogJob>) -> Option<LogStep> {
+    fn next_step(&self, jobs: &mut VecDeque<LogJob>) -> Option<LogStep> {
         let mut group = WriteGroup {
             batch: self.core.state.db.batch(),
             durable: false,
             completions: Vec::new(),
         };
-        while let Some(LogJob { work, completion }) = jobs.pop_front() {
+        while let Some(LogJob {
+            operation: work,
+            completion,
+        }) = jobs.pop_front()
+        {
             match work {
                 LogOperation::Write { add, durable } => {
                     add(&mut group.batch);
@@ -155,7 +159,10 @@ impl LogWriter {
                     return Some(LogStep::Exclusive(work, completion));
                 }
                 work @ LogOperation::Exclusive(_) => {
-                    jobs.push_front(LogJob { work, completion });
+                    jobs.push_front(LogJob {
+                        operation: work,
+                        completion,
+                    });
                     break;
                 }
             }

@@ -22,10 +22,10 @@ use super::store_core::StoreCore;
 use super::{Raft, propose};
 use crate::command::Command;
 use crate::limits::{
-    EXPIRE_INTERVAL_MIN, EXPIRE_KEYS_MAX, GC_ROWS_MAX, LOG_BYTES_SNAPSHOT_MAX, LOG_EXTENT_TIME,
-    LOG_NEEDED_AFTER_CONTACT,
+    EXPIRE_INTERVAL_MIN, EXPIRE_KEYS_MAX, GC_ROWS_MAX, LOG_BYTES_SNAPSHOT_MAX, LOG_EXTENT_AGE_MAX,
+    LOG_RETENTION_SILENCE_MAX,
 };
-use crate::platform::{byte_limit, now_ms};
+use crate::platform::{now_ms, scaled_byte_limit};
 use crate::type_config::LogId;
 use crate::{Revision, StoreError};
 
@@ -33,14 +33,14 @@ use crate::{Revision, StoreError};
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for building a snapshot marker (a snapshot without data), which only passes through
 /// Raft's queues.
-const MARKER_MAX: Duration = Duration::from_secs(10);
+const SNAPSHOT_MARKER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the periodic work of one member.
 pub(crate) struct Maintenance {
     core: Arc<StoreCore>,
     log: RaftLog,
     compaction_interval: Duration,
-    term: TermClock,
+    term_clock: TermClock,
 }
 
 impl Maintenance {
@@ -53,7 +53,7 @@ impl Maintenance {
             core,
             log,
             compaction_interval,
-            term: TermClock::default(),
+            term_clock: TermClock::default(),
         }
     }
 
@@ -67,11 +67,11 @@ impl Maintenance {
             expire_at: Instant::now(),
             purge_at: Instant::now(),
         };
-        let mut revision_before = self.core.observers.published();
+        let mut revision_one_interval_ago = self.core.observers.published_revision();
         loop {
-            let leads = raft.is_leader();
-            let expiry = leads
-                .then(|| signals.deadline_ms.load(Ordering::Acquire))
+            let is_leader = raft.is_leader();
+            let expiry = is_leader
+                .then(|| signals.next_expiry_ms.load(Ordering::Acquire))
                 .and_then(|deadline_ms| expiry_delay(deadline_ms, now_ms()));
             tokio::select! {
                 () = signals.wake.notified() => {}
@@ -81,21 +81,21 @@ impl Maintenance {
                     std::future::pending::<()>().await;
                 },
             }
-            let leads = raft.is_leader();
+            let is_leader = raft.is_leader();
             let now = Instant::now();
             let compact = now >= due.compact_at;
             if compact {
                 due.compact_at = now + self.compaction_interval;
             }
-            let round = Round {
-                compact_to: compact.then_some(revision_before),
-                became_leader: leads && !was_leader,
-                leads,
-                expire: now >= due.expire_at,
+            let round = MaintenanceRound {
+                compact_to: compact.then_some(revision_one_interval_ago),
+                became_leader: is_leader && !was_leader,
+                is_leader,
+                may_expire: now >= due.expire_at,
             };
-            was_leader = leads;
+            was_leader = is_leader;
             if compact {
-                revision_before = self.core.observers.published();
+                revision_one_interval_ago = self.core.observers.published_revision();
             }
             if let Err(error) = self.run_round(raft, &round).await {
                 if !matches!(error, StoreError::NotLeader { .. }) {
@@ -104,19 +104,19 @@ impl Maintenance {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            due.purge_at = now + LOG_EXTENT_TIME;
+            due.purge_at = now + LOG_EXTENT_AGE_MAX;
             if now >= due.expire_at {
                 due.expire_at = now + EXPIRE_INTERVAL_MIN;
             }
         }
     }
 
-    async fn run_round(&self, raft: &Raft, round: &Round) -> Result<(), StoreError> {
+    async fn run_round(&self, raft: &Raft, round: &MaintenanceRound) -> Result<(), StoreError> {
         if round.became_leader {
             // The cached time of the next expiry may be outdated: an earlier leader may have expired that key.
-            self.update_deadline()?;
+            self.reload_next_expiry()?;
         }
-        if round.leads {
+        if round.is_leader {
             self.propose(raft, round).await?;
         }
         while self.core.state.collect_garbage(GC_ROWS_MAX)? {
@@ -126,24 +126,24 @@ impl Maintenance {
     }
 
     /// Proposes expiry and compaction, if they are due.
-    async fn propose(&self, raft: &Raft, round: &Round) -> Result<(), StoreError> {
+    async fn propose(&self, raft: &Raft, round: &MaintenanceRound) -> Result<(), StoreError> {
         let signals = &self.core.maintenance;
-        if round.expire && signals.deadline_ms.load(Ordering::Acquire) <= now_ms() {
+        if round.may_expire && signals.next_expiry_ms.load(Ordering::Acquire) <= now_ms() {
             let command = Command::Expire {
                 time_ms: now_ms(),
                 keys_max: EXPIRE_KEYS_MAX,
             };
-            propose::command(raft, command).await?;
-            self.update_deadline()?;
+            propose::propose_locally(raft, command).await?;
+            self.reload_next_expiry()?;
         }
         let target = compaction_target(
-            self.core.observers.published(),
-            self.core.state.compacted(),
+            self.core.observers.published_revision(),
+            self.core.state.compacted_revision(),
             round.compact_to,
             signals.history_revisions_max,
         );
         if let Some(to) = target {
-            propose::command(raft, Command::Compact { to }).await?;
+            propose::propose_locally(raft, Command::Compact { to }).await?;
         }
         Ok(())
     }
@@ -158,7 +158,7 @@ impl Maintenance {
         let trigger = raft.trigger();
         trigger.snapshot().await.map_err(|fatal| failed(&fatal))?;
         let mut markers = raft.watch_snapshot_progress();
-        tokio::time::timeout(MARKER_MAX, markers.wait_until_ge(&Some(upto)))
+        tokio::time::timeout(SNAPSHOT_MARKER_TIMEOUT, markers.wait_until_ge(&Some(upto)))
             .await
             .map_err(|elapsed| failed(&elapsed))?
             .map_err(|closed| failed(&closed))?;
@@ -169,17 +169,17 @@ impl Maintenance {
     }
 
     fn retention(&self, raft: &Raft) -> Retention {
-        let leading_for = self.term.elapsed(raft);
+        let leading_for = self.term_clock.elapsed(raft);
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let has_other_members = has_other_members(&metrics.membership_config);
-        let bytes_max = if self.core.snapshots.needs_log() {
-            byte_limit(LOG_BYTES_SNAPSHOT_MAX)
+        let bytes_max = if self.core.snapshots.receiver_needs_log() {
+            scaled_byte_limit(LOG_BYTES_SNAPSHOT_MAX)
         } else {
             log_bytes_max(has_other_members)
         };
         let others = metrics.replication.iter().flatten();
-        let confirmed = confirmed_by_all(others.map(|(id, matched)| {
+        let confirmed = min_replicated_index(others.map(|(id, matched)| {
             let last_response = metrics
                 .heartbeat
                 .as_ref()
@@ -190,10 +190,10 @@ impl Maintenance {
             )
         }));
         Retention {
-            applied: metrics.last_applied.map_or(0, |last| last.index),
-            confirmed,
+            applied_index: metrics.last_applied.map_or(0, |last| last.index),
+            replicated_index: confirmed,
             bytes_max,
-            bytes_kept: if has_other_members {
+            bytes_after_purge: if has_other_members {
                 bytes_max / 4 * 3
             } else {
                 0
@@ -203,8 +203,8 @@ impl Maintenance {
 
     /// Reads the next expiry time from the database. An earlier one that is applied meanwhile takes
     /// precedence.
-    fn update_deadline(&self) -> Result<(), StoreError> {
-        let deadline_ms = &self.core.maintenance.deadline_ms;
+    fn reload_next_expiry(&self) -> Result<(), StoreError> {
+        let deadline_ms = &self.core.maintenance.next_expiry_ms;
         deadline_ms.store(u64::MAX, Ordering::Release);
         if let Some(first) = self.core.state.earliest_expiry_ms()? {
             deadline_ms.fetch_min(first, Ordering::AcqRel);
@@ -233,20 +233,20 @@ impl DueTimes {
 }
 
 /// The work of one round.
-struct Round {
+struct MaintenanceRound {
     /// The revision of one interval ago, when history is due to be compacted by age.
     compact_to: Option<Revision>,
     became_leader: bool,
-    leads: bool,
+    is_leader: bool,
     /// Whether expiry may be proposed again.
-    expire: bool,
+    may_expire: bool,
 }
 
 /// The last entry that all active members (those that have responded recently) have. For each other member, `others` gives its last
 /// confirmed entry and the time since its last response. On a follower `others` is empty.
-fn confirmed_by_all(others: impl Iterator<Item = (Option<LogId>, Duration)>) -> u64 {
+fn min_replicated_index(others: impl Iterator<Item = (Option<LogId>, Duration)>) -> u64 {
     others
-        .filter(|(_, silent)| *silent <= LOG_NEEDED_AFTER_CONTACT)
+        .filter(|(_, silent)| *silent <= LOG_RETENTION_SILENCE_MAX)
         .map(|(matched, _)| matched.map_or(0, |id| id.index))
         .min()
         .unwrap_or(u64::MAX)
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn age_compacts_to_one_interval_ago() {
+    fn compaction_by_age_targets_the_revision_of_one_interval_ago() {
         let target = |by_age| compaction_target(Revision(50), Revision(10), by_age, 100);
         assert_eq!(target(Some(Revision(30))), Some(Revision(30)));
         assert_eq!(target(Some(Revision(10))), None);
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn size_compacts_below_the_limit() {
+    fn compaction_by_size_shrinks_the_history_below_the_limit() {
         let target = |now, by_age| compaction_target(Revision(now), Revision(10), by_age, 100);
         assert_eq!(target(110, None), None);
         assert_eq!(target(111, None), Some(Revision(36)));
@@ -300,9 +300,9 @@ mod tests {
             voted_for: 1u64,
         };
         let at = |index| Some(LogId::new(leader.to_committed(), index));
-        let confirmed = |others: &[_]| confirmed_by_all(others.iter().copied());
+        let confirmed = |others: &[_]| min_replicated_index(others.iter().copied());
         let now = Duration::ZERO;
-        let long_ago = LOG_NEEDED_AFTER_CONTACT * 2;
+        let long_ago = LOG_RETENTION_SILENCE_MAX * 2;
         assert_eq!(confirmed(&[]), u64::MAX);
         assert_eq!(confirmed(&[(at(7), now), (at(5), now)]), 5);
         assert_eq!(confirmed(&[(at(7), now), (at(5), long_ago)]), 7);

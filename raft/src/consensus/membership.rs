@@ -25,17 +25,19 @@ use super::transport::{MemberReport, PeerResponse};
 use crate::Member;
 use crate::limits::{MEMBER_CHANGE_TIMEOUT, MEMBER_SILENCE_MAX, MEMBERS_CHECK_INTERVAL};
 use crate::type_config::TypeConfig;
-use plan::{JoinDecision, MembershipChange, choose_leader, decide_join, plan, voters_without};
+use plan::{
+    JoinDecision, MembershipChange, choose_leader, decide_join, plan, voters_after_removal,
+};
 
 /// Changes the membership, on the leader.
 pub(crate) struct MembershipController {
     core: Arc<StoreCore>,
     /// Held during a change: concurrent changes could leave a joint configuration behind.
-    changing: tokio::sync::Mutex<()>,
+    change_lock: tokio::sync::Mutex<()>,
     wake: Notify,
-    term: TermClock,
+    term_clock: TermClock,
     /// Whether Raft's timer ticks. A sole member needs neither heartbeats nor elections.
-    ticking: AtomicBool,
+    ticks_enabled: AtomicBool,
 }
 
 /// Whether the membership, as this member knows it, has a member with this id.
@@ -52,17 +54,17 @@ impl MembershipController {
     pub(super) fn new(core: Arc<StoreCore>) -> MembershipController {
         MembershipController {
             core,
-            changing: tokio::sync::Mutex::new(()),
+            change_lock: tokio::sync::Mutex::new(()),
             wake: Notify::new(),
-            term: TermClock::default(),
-            ticking: AtomicBool::new(true),
+            term_clock: TermClock::default(),
+            ticks_enabled: AtomicBool::new(true),
         }
     }
 
     /// All members with their health, which only the leader knows.
     pub(super) fn report(&self, raft: &Raft) -> PeerResponse {
         if !raft.is_leader() {
-            return PeerResponse::NotLeader(leader_of(raft));
+            return PeerResponse::NotLeader(current_leader_id(raft));
         }
         let mut members = member_reports(raft, self.core.identity.node_id);
         // A member is reported as voter only once the change is committed: until then the cluster
@@ -80,7 +82,7 @@ impl MembershipController {
     /// The member reports for planning: a member that has not yet responded to this leader counts
     /// as silent since the election.
     fn reports_for_plan(&self, raft: &Raft) -> Vec<MemberReport> {
-        let leading_for = self.term.elapsed(raft).as_millis();
+        let leading_for = self.term_clock.elapsed(raft).as_millis();
         let leading_for_ms = u64::try_from(leading_for).unwrap_or(u64::MAX);
         let mut members = member_reports(raft, self.core.identity.node_id);
         for member in &mut members {
@@ -91,13 +93,13 @@ impl MembershipController {
 
     /// Makes a node a learner. Repeating the request is harmless.
     pub(crate) async fn admit(&self, raft: &Raft, id: u64, member: Member) -> PeerResponse {
-        let _changing = self.changing.lock().await;
+        let _changing = self.change_lock.lock().await;
         if !raft.is_leader() {
-            return PeerResponse::NotLeader(leader_of(raft));
+            return PeerResponse::NotLeader(current_leader_id(raft));
         }
         let members = self.reports_for_plan(raft);
         match decide_join(&members, id, &member) {
-            JoinDecision::IsMember => PeerResponse::Done,
+            JoinDecision::AlreadyMember => PeerResponse::Done,
             JoinDecision::Refused(reason) => PeerResponse::Refused(reason),
             JoinDecision::RetryLater(reason) => PeerResponse::Unavailable(reason),
             JoinDecision::Admit { replaces } => {
@@ -108,14 +110,14 @@ impl MembershipController {
                     "a master joins"
                 );
                 // With a second member, Raft needs heartbeats and the election timer.
-                self.tick(raft, true);
+                self.set_ticks_enabled(raft, true);
                 let mut changes = Vec::new();
                 if !replaces.is_empty() {
                     changes.push(ChangeMembers::RemoveNodes(replaces));
                 }
                 changes.push(ChangeMembers::AddNodes(BTreeMap::from([(id, member)])));
                 for change in changes {
-                    if let Err(response) = self.change(raft, change, true).await {
+                    if let Err(response) = self.commit_change(raft, change, true).await {
                         return response;
                     }
                 }
@@ -126,10 +128,10 @@ impl MembershipController {
     }
 
     /// Gives a member another name and address. Repeating the request is harmless.
-    pub(crate) async fn relocate(&self, raft: &Raft, id: u64, member: Member) -> PeerResponse {
-        let _changing = self.changing.lock().await;
+    pub(crate) async fn update_member(&self, raft: &Raft, id: u64, member: Member) -> PeerResponse {
+        let _changing = self.change_lock.lock().await;
         if !raft.is_leader() {
-            return PeerResponse::NotLeader(leader_of(raft));
+            return PeerResponse::NotLeader(current_leader_id(raft));
         }
         if !is_member(raft, id) {
             return PeerResponse::NotMember;
@@ -143,7 +145,7 @@ impl MembershipController {
         // The entry that changes the address must be replicated to the new address.
         self.core.addresses.set(id, &member.address);
         let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, member)]));
-        match self.change(raft, moved, true).await {
+        match self.commit_change(raft, moved, true).await {
             Ok(()) => PeerResponse::Done,
             Err(response) => response,
         }
@@ -151,12 +153,12 @@ impl MembershipController {
 
     /// Removes a member, and keeps the number of voters odd.
     pub(crate) async fn remove(&self, raft: &Raft, id: u64) -> PeerResponse {
-        let _changing = self.changing.lock().await;
+        let _changing = self.change_lock.lock().await;
         if !raft.is_leader() {
-            return PeerResponse::NotLeader(leader_of(raft));
+            return PeerResponse::NotLeader(current_leader_id(raft));
         }
         let members = self.reports_for_plan(raft);
-        let voters = match voters_without(&members, id) {
+        let voters = match voters_after_removal(&members, id) {
             Ok(voters) => voters,
             Err(reason) => return PeerResponse::Refused(reason),
         };
@@ -182,7 +184,7 @@ impl MembershipController {
             return response;
         }
         let removed = ChangeMembers::RemoveNodes(BTreeSet::from([id]));
-        match self.change(raft, removed, true).await {
+        match self.commit_change(raft, removed, true).await {
             Ok(()) => PeerResponse::Done,
             Err(response) => response,
         }
@@ -197,7 +199,7 @@ impl MembershipController {
                 self.reconcile(raft).await;
             }
             let alone = raft.learner_ids().next().is_none() && raft.voter_ids().eq([node_id]);
-            self.tick(raft, !alone);
+            self.set_ticks_enabled(raft, !alone);
             self.set_sole_voter(self.is_sole_voter(raft));
             // A sole member has nothing to check periodically.
             let pause = async {
@@ -232,7 +234,7 @@ impl MembershipController {
     }
 
     async fn reconcile(&self, raft: &Raft) {
-        let _changing = self.changing.lock().await;
+        let _changing = self.change_lock.lock().await;
         let joint = {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -242,7 +244,7 @@ impl MembershipController {
         if let Some(target) = joint {
             // An earlier leader was lost during a change.
             let finish = ChangeMembers::ReplaceAllVoters(target);
-            if let Err(response) = self.change(raft, finish, true).await {
+            if let Err(response) = self.commit_change(raft, finish, true).await {
                 tracing::debug!(?response, "finishing a change of the membership");
             }
             return;
@@ -270,7 +272,7 @@ impl MembershipController {
                     member = format!("{id:016x}"),
                     "a master has been replaced: removing the old one"
                 );
-                self.change(raft, ChangeMembers::RemoveNodes(BTreeSet::from([id])), true)
+                self.commit_change(raft, ChangeMembers::RemoveNodes(BTreeSet::from([id])), true)
                     .await
             }
         };
@@ -294,12 +296,12 @@ impl MembershipController {
         }
         // With other voters, reads need confirmation by a quorum.
         self.set_sole_voter(false);
-        self.change(raft, ChangeMembers::ReplaceAllVoters(voters), true)
+        self.commit_change(raft, ChangeMembers::ReplaceAllVoters(voters), true)
             .await
     }
 
     /// Proposes a change and waits for its commit. With `retain`, a member that loses its vote stays as a learner.
-    async fn change(
+    async fn commit_change(
         &self,
         raft: &Raft,
         change: ChangeMembers<u64, Member>,
@@ -316,8 +318,8 @@ impl MembershipController {
     }
 
     /// Starts or stops Raft's timer.
-    fn tick(&self, raft: &Raft, ticking: bool) {
-        if self.ticking.swap(ticking, Ordering::AcqRel) != ticking {
+    fn set_ticks_enabled(&self, raft: &Raft, ticking: bool) {
+        if self.ticks_enabled.swap(ticking, Ordering::AcqRel) != ticking {
             raft.runtime_config().tick(ticking);
         }
     }
@@ -339,7 +341,7 @@ fn change_error(error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> 
     }
 }
 
-pub(super) fn leader_of(raft: &Raft) -> Option<u64> {
+pub(super) fn current_leader_id(raft: &Raft) -> Option<u64> {
     raft.server_metrics().borrow_watched().current_leader
 }
 

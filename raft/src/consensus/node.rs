@@ -22,7 +22,7 @@ use super::log::RaftLog;
 use super::maintenance::Maintenance;
 use super::membership::MembershipController;
 use super::peer_handler::{PeerHandler, PeerHandlerCell};
-use super::propose::{DRAIN_MAX, Proposer, QueuedTxns};
+use super::propose::{DRAIN_TIMEOUT, Proposer, QueuedTxns};
 use super::read_index::{self, ReadRequests};
 use super::state_machine::StateMachine;
 use super::store_core::StoreCore;
@@ -30,13 +30,13 @@ use super::transport::{
     PeerCallError, PeerConnections, PeerConnector, PeerRequest, PeerResponse, PeerTarget,
     RaftNetwork,
 };
-use super::{Raft, leadership, relocation};
+use super::{Raft, address_change, leadership};
 use crate::limits::{JOIN_RETRY_INTERVAL, LEADER_WAIT_MAX, MEMBER_CHANGE_TIMEOUT};
 use crate::platform::RuntimeThread;
 use crate::{Bootstrap, Leadership, Member, OpenError};
 
 /// How long a sole voter may take to become the leader.
-const START_MAX: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The range of the election timeout, in heartbeat intervals. A follower first waits for the
 /// leader's lease (the longest timeout) to expire, and then for this timeout.
 const ELECTION_HEARTBEATS: (f64, f64) = (1.6, 3.2);
@@ -56,7 +56,7 @@ pub(crate) struct NodeHandle {
 }
 
 /// Receives the handle once the member is serving, or the startup error.
-pub(crate) type StartResult = oneshot::Sender<Result<NodeHandle, OpenError>>;
+pub(crate) type StartResultSender = oneshot::Sender<Result<NodeHandle, OpenError>>;
 
 /// Everything that runs on the Raft thread.
 pub(crate) struct RaftNode {
@@ -65,8 +65,8 @@ pub(crate) struct RaftNode {
     pub(crate) member: Member,
     pub(crate) bootstrap: Bootstrap,
     pub(crate) heartbeat: Duration,
-    pub(crate) writes: QueuedTxns,
-    pub(crate) reads: ReadRequests,
+    pub(crate) write_queue: QueuedTxns,
+    pub(crate) read_requests: ReadRequests,
     pub(crate) maintenance: Maintenance,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) stop: CancellationToken,
@@ -78,7 +78,7 @@ impl RaftNode {
         self,
         connector: Box<dyn PeerConnector>,
         machine: StateMachine,
-        started: StartResult,
+        started: StartResultSender,
     ) -> io::Result<RuntimeThread> {
         RuntimeThread::start("raft", THREAD_NICE, self.run(connector, machine, started))
     }
@@ -87,7 +87,7 @@ impl RaftNode {
         mut self,
         connector: Box<dyn PeerConnector>,
         machine: StateMachine,
-        started: StartResult,
+        started: StartResultSender,
     ) {
         let elections = Arc::new(ElectionGuard::default());
         let startup = tokio::select! {
@@ -109,9 +109,9 @@ impl RaftNode {
         let raft = &leader.raft;
         // If the receiver has stopped waiting, it has also cancelled `stop`.
         drop(started.send(Ok(handle)));
-        let drained = async {
+        let drain_timeout = async {
             self.stop.cancelled().await;
-            tokio::time::sleep(DRAIN_MAX).await;
+            tokio::time::sleep(DRAIN_TIMEOUT).await;
         };
         let proposer = Proposer {
             leader: &leader,
@@ -120,23 +120,23 @@ impl RaftNode {
         let health = &self.core.health;
         tokio::select! {
             biased;
-            () = proposer.run(&mut self.writes) => {}
-            () = read_index::serve(&mut self.reads, || read_index::confirm(&leader)) => {}
+            () = proposer.run(&mut self.write_queue) => {}
+            () = read_index::serve(&mut self.read_requests, || read_index::confirm_leader(&leader)) => {}
             () = health.failed() => {}
             () = self.maintenance.run(raft) => {}
             () = membership.run(raft) => {}
             () = leadership::publish(raft, &self.leadership) => {}
             () = leadership::pause_heartbeats_without_quorum(raft) => {}
             () = elections.run(raft, self.heartbeat) => {}
-            () = relocation::announce(&self.member, &leader, &membership) => {}
+            () = address_change::announce_address_change(&self.member, &leader, &membership) => {}
             reason = peers.closed() => health.fail(reason),
-            () = drained => tracing::warn!("closing the store before its last writes are answered"),
+            () = drain_timeout => tracing::warn!("closing the store before its last writes are answered"),
         }
         if !self.stop.is_cancelled() {
             health.fail("replication has ended");
         }
         self.core.sole_voter.store(false, Ordering::Release);
-        self.writes.close();
+        self.write_queue.close();
         self.leadership.send_replace(Leadership::default());
         self.core.observers.close();
         if let Err(error) = raft.shutdown().await {
@@ -193,13 +193,13 @@ impl RaftNode {
             core: Arc::clone(&self.core),
             raft,
             membership: Arc::clone(&membership),
-            elections: Arc::clone(elections),
+            election_guard: Arc::clone(elections),
         }));
         tokio::select! {
             biased;
             served = self.wait_until_serving(&leader) => served?,
             // The leader cannot reach this member until it learns the new address.
-            () = relocation::announce(&self.member, &leader, &membership) => {}
+            () = address_change::announce_address_change(&self.member, &leader, &membership) => {}
         }
         let handle = NodeHandle {
             leader_client: leader,
@@ -216,12 +216,12 @@ impl RaftNode {
             // A sole voter elects itself, without waiting for the election timeout.
             // `false`: no pre-vote round.
             raft.trigger().elect(false).await.map_err(start_error)?;
-            raft.wait(Some(START_MAX))
+            raft.wait(Some(START_TIMEOUT))
                 .state(ServerState::Leader, "leading as the only voter")
                 .await
                 .map_err(start_error)?;
             // Everything that was acknowledged before a crash is applied when this returns.
-            return tokio::time::timeout(START_MAX, read_index::confirm(leader))
+            return tokio::time::timeout(START_TIMEOUT, read_index::confirm_leader(leader))
                 .await
                 .map_err(start_error)?
                 .map_err(start_error);
@@ -232,7 +232,7 @@ impl RaftNode {
             self.join(leader, seeds).await?;
             // A joining member has nothing to serve until it has received the state, so there is no
             // timeout.
-            while let Err(error) = read_index::confirm(leader).await {
+            while let Err(error) = read_index::confirm_leader(leader).await {
                 if let Some(reason) = self.core.health.failure() {
                     return Err(OpenError::NotAdmitted {
                         reason: reason.to_owned(),
@@ -243,7 +243,7 @@ impl RaftNode {
             }
             return Ok(());
         }
-        match tokio::time::timeout(LEADER_WAIT_MAX, read_index::confirm(leader)).await {
+        match tokio::time::timeout(LEADER_WAIT_MAX, read_index::confirm_leader(leader)).await {
             Ok(Ok(())) => Ok(()),
             // All masters may have lost power. This member has its state, and serves as soon as a
             // quorum is back.

@@ -26,7 +26,7 @@ pub(crate) struct PeerHandler {
     pub(super) core: Arc<StoreCore>,
     pub(super) raft: Raft,
     pub(super) membership: Arc<MembershipController>,
-    pub(super) elections: Arc<ElectionGuard>,
+    pub(super) election_guard: Arc<ElectionGuard>,
 }
 
 impl PeerHandler {
@@ -35,7 +35,7 @@ impl PeerHandler {
     ///
     /// # Errors
     /// Returns the reason, as a message for the sender's operator.
-    pub(crate) fn check(&self, cluster: &str, to: u64) -> Result<(), String> {
+    pub(crate) fn check_recipient(&self, cluster: &str, to: u64) -> Result<(), String> {
         let identity = &self.core.identity;
         if cluster != identity.cluster {
             return Err(format!(
@@ -112,14 +112,18 @@ impl PeerHandler {
     ) -> Result<PeerResponse, Fatal<TypeConfig>> {
         Ok(match request {
             PeerRequest::Append(rpc) => {
-                let response = fatal(self.raft.append_entries(rpc).await)?;
+                let response = only_fatal_error(self.raft.append_entries(rpc).await)?;
                 if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-                    self.elections.leader_contacted();
+                    self.election_guard.record_leader_contact();
                 }
                 PeerResponse::Append(response)
             }
-            PeerRequest::PreVote(rpc) => PeerResponse::Vote(fatal(self.raft.pre_vote(rpc).await)?),
-            PeerRequest::Vote(rpc) => PeerResponse::Vote(fatal(self.raft.vote(rpc).await)?),
+            PeerRequest::PreVote(rpc) => {
+                PeerResponse::Vote(only_fatal_error(self.raft.pre_vote(rpc).await)?)
+            }
+            PeerRequest::Vote(rpc) => {
+                PeerResponse::Vote(only_fatal_error(self.raft.vote(rpc).await)?)
+            }
             PeerRequest::TransferLeader(rpc) => {
                 PeerResponse::TransferLeader(self.raft.handle_transfer_leader(rpc).await?)
             }
@@ -128,7 +132,9 @@ impl PeerHandler {
             PeerRequest::Members => self.membership.report(&self.raft),
             PeerRequest::Admit(member) => self.membership.admit(&self.raft, from, member).await,
             PeerRequest::Relocate(member) => {
-                self.membership.relocate(&self.raft, from, member).await
+                self.membership
+                    .update_member(&self.raft, from, member)
+                    .await
             }
             PeerRequest::Remove(id) => self.membership.remove(&self.raft, id).await,
         })
@@ -178,7 +184,7 @@ impl PeerHandler {
     }
 }
 
-fn fatal<T>(result: Result<T, RaftError<TypeConfig>>) -> Result<T, Fatal<TypeConfig>> {
+fn only_fatal_error<T>(result: Result<T, RaftError<TypeConfig>>) -> Result<T, Fatal<TypeConfig>> {
     result.map_err(|error| match error {
         RaftError::Fatal(fatal) => fatal,
         RaftError::APIError(never) => match never {},

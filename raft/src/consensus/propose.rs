@@ -46,7 +46,7 @@ pub(crate) struct WriteQueue {
     core: Arc<StoreCore>,
     queue: mpsc::Sender<QueuedTxn>,
     /// Limits the size of the queued transactions: one permit for each KiB.
-    space: Arc<Semaphore>,
+    kib_permits: Arc<Semaphore>,
 }
 
 /// The proposer's end of the queue.
@@ -58,7 +58,7 @@ impl WriteQueue {
         let writes = WriteQueue {
             core,
             queue,
-            space: Arc::new(Semaphore::new(QUEUE_KIB_MAX)),
+            kib_permits: Arc::new(Semaphore::new(QUEUE_KIB_MAX)),
         };
         (writes, txns)
     }
@@ -86,10 +86,10 @@ impl WriteQueue {
         match self.queue.send_timeout(queued, QUEUE_WAIT_MAX).await {
             Ok(()) => {}
             Err(SendTimeoutError::Closed(_)) => return Err(StoreError::Closed),
-            Err(SendTimeoutError::Timeout(_)) => return Err(self.overloaded()),
+            Err(SendTimeoutError::Timeout(_)) => return Err(self.overloaded_error()),
         }
         match tokio::time::timeout(WRITE_TIMEOUT, outcome).await {
-            Ok(outcome) => outcome.unwrap_or_else(|_| Err(self.lost())),
+            Ok(outcome) => outcome.unwrap_or_else(|_| Err(self.outcome_lost_error())),
             Err(_) => Err(StoreError::OutcomeUnknown {
                 reason: format!(
                     "it has not been committed within {WRITE_TIMEOUT:?}: check that a quorum of masters is running"
@@ -100,18 +100,18 @@ impl WriteQueue {
 
     async fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, StoreError> {
         let kib = u32::try_from(bytes.div_ceil(1024)).expect("a transaction's size is limited");
-        if let Ok(permit) = Arc::clone(&self.space).try_acquire_many_owned(kib) {
+        if let Ok(permit) = Arc::clone(&self.kib_permits).try_acquire_many_owned(kib) {
             return Ok(permit);
         }
-        let wait = Arc::clone(&self.space).acquire_many_owned(kib);
+        let wait = Arc::clone(&self.kib_permits).acquire_many_owned(kib);
         match tokio::time::timeout(QUEUE_WAIT_MAX, wait).await {
             Ok(Ok(permit)) => Ok(permit),
             Ok(Err(_)) => Err(StoreError::Closed),
-            Err(_) => Err(self.overloaded()),
+            Err(_) => Err(self.overloaded_error()),
         }
     }
 
-    fn overloaded(&self) -> StoreError {
+    fn overloaded_error(&self) -> StoreError {
         let total = &self.core.counters.overloaded;
         total.fetch_add(1, Ordering::Relaxed);
         StoreError::Overloaded {
@@ -120,7 +120,7 @@ impl WriteQueue {
     }
 
     /// The error for a transaction that was queued and will never be answered.
-    fn lost(&self) -> StoreError {
+    fn outcome_lost_error(&self) -> StoreError {
         StoreError::OutcomeUnknown {
             reason: self
                 .core
@@ -139,7 +139,7 @@ struct ProposalBatch {
     /// The deadline for finding a leader.
     deadline: Instant,
     /// The batch's in-flight permit, held until the response arrives or the leader changes.
-    slot: Option<OwnedSemaphorePermit>,
+    in_flight_permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Proposes queued transactions.
@@ -153,16 +153,16 @@ struct Batcher<'a> {
     txns: &'a mut QueuedTxns,
     leader: &'a LeaderClient,
     waiting: Vec<QueuedTxn>,
-    slot: Option<OwnedSemaphorePermit>,
+    in_flight_permit: Option<OwnedSemaphorePermit>,
     in_flight: Arc<Semaphore>,
 }
 
 impl Batcher<'_> {
     /// The next batch; `None` when the queue is closed and empty. Cancelling this loses nothing.
     async fn next(&mut self, stop: &CancellationToken) -> Option<ProposalBatch> {
-        if self.slot.is_none() {
+        if self.in_flight_permit.is_none() {
             let slot = Arc::clone(&self.in_flight).acquire_owned().await;
-            self.slot = Some(slot.expect("the semaphore is never closed"));
+            self.in_flight_permit = Some(slot.expect("the semaphore is never closed"));
         }
         while self.waiting.is_empty() {
             tokio::select! {
@@ -186,7 +186,7 @@ impl Batcher<'_> {
             };
             self.waiting.push(queued);
         }
-        let count = fitting(self.waiting.iter().map(|queued| queued.bytes));
+        let count = count_fitting_txns(self.waiting.iter().map(|queued| queued.bytes));
         let sizes = &self.leader.core.counters.batch_txns;
         sizes.observe(count as f64);
         let mut txns = Vec::with_capacity(count);
@@ -201,8 +201,8 @@ impl Batcher<'_> {
                 txns,
             }),
             writers,
-            deadline: self.leader.deadline(),
-            slot: self.slot.take(),
+            deadline: self.leader.leader_wait_deadline(),
+            in_flight_permit: self.in_flight_permit.take(),
         })
     }
 }
@@ -217,7 +217,7 @@ impl Proposer<'_> {
             txns,
             leader: self.leader,
             waiting: Vec::new(),
-            slot: None,
+            in_flight_permit: None,
             in_flight: Arc::clone(&in_flight),
         };
         // Batches that this member could not propose because it was not the leader. Bounded by the
@@ -229,7 +229,7 @@ impl Proposer<'_> {
             let batch = tokio::select! {
                 biased;
                 Some(batch) = refused.recv() => {
-                    sending.spawn(send(Arc::clone(self.leader), batch, true));
+                    sending.spawn(send_to_leader(Arc::clone(self.leader), batch, true));
                     continue;
                 }
                 Some(sent) = sending.join_next() => match sent {
@@ -243,7 +243,7 @@ impl Proposer<'_> {
                 batch = batcher.next(self.stop), if queue_open => {
                     let Some(batch) = batch else {
                         queue_open = false;
-                        batcher.slot = None;
+                        batcher.in_flight_permit = None;
                         continue;
                     };
                     batch
@@ -251,10 +251,10 @@ impl Proposer<'_> {
                 permits = acquire_all(&in_flight), if !queue_open => return drop(permits),
             };
             if !raft.is_leader() {
-                sending.spawn(send(Arc::clone(self.leader), batch, false));
+                sending.spawn(send_to_leader(Arc::clone(self.leader), batch, false));
                 continue;
             }
-            if let Err(fatal) = submit(raft, batch, &retry).await {
+            if let Err(fatal) = submit_batch_locally(raft, batch, &retry).await {
                 // Dropping the responder closes the writers' channels, so they get an unknown
                 // outcome.
                 tracing::error!(%fatal, "proposing failed");
@@ -265,7 +265,7 @@ impl Proposer<'_> {
 }
 
 /// Proposes a batch to this member's own Raft.
-async fn submit(
+async fn submit_batch_locally(
     raft: &Raft,
     batch: ProposalBatch,
     retry: &mpsc::UnboundedSender<ProposalBatch>,
@@ -273,10 +273,10 @@ async fn submit(
     let command = Arc::clone(&batch.command);
     let retry = retry.clone();
     let respond = move |result: ClientWriteResult<TypeConfig>| match result {
-        Ok(response) => batch.answer(response.data),
+        Ok(response) => batch.respond(response.data),
         // Raft has not accepted the batch, so a retry is safe.
         Err(ClientWriteError::ForwardToLeader(_)) => drop(retry.send(batch)),
-        Err(other) => batch.fail(&unknown(&other)),
+        Err(other) => batch.fail(&outcome_unknown_error(&other)),
     };
     let responder = CallbackResponder(Box::new(respond));
     raft.client_write_ff(command, Some(responder)).await
@@ -291,7 +291,7 @@ async fn acquire_all(in_flight: &Arc<Semaphore>) -> OwnedSemaphorePermit {
 
 /// Sends a batch to the leader, waiting for one if there is none. Returns the batch if this member leads. `is_retry` adds a short delay
 /// first.
-async fn send(
+async fn send_to_leader(
     leader: Arc<LeaderClient>,
     mut batch: ProposalBatch,
     is_retry: bool,
@@ -308,17 +308,17 @@ async fn send(
         reply = &mut reply => reply,
         () = leader.leader_changed() => {
             // The response may still come. Later entries do not wait for it.
-            batch.slot = None;
+            batch.in_flight_permit = None;
             reply.await
         }
     };
-    leader.record(&reply);
+    leader.record_outcome(&reply);
     match reply {
         Ok(LeaderReply::Local) => return Some(batch),
         Ok(LeaderReply::Remote(PeerResponse::Proposed { log_id, result })) => {
             // Waits for the local apply, so that the writer can read its own write on this member.
             match leader.wait_applied(&log_id, WRITE_TIMEOUT).await {
-                Ok(()) => batch.answer(result),
+                Ok(()) => batch.respond(result),
                 Err(error) => batch.fail(&StoreError::OutcomeUnknown {
                     reason: format!(
                         "the write is committed, but this master has not applied it yet: {error}"
@@ -335,7 +335,7 @@ async fn send(
 }
 
 impl ProposalBatch {
-    fn answer(self, result: CommandResult) {
+    fn respond(self, result: CommandResult) {
         let CommandResult::Txns(outcomes) = result else {
             panic!("an entry with transactions has the result {result:?}");
         };
@@ -344,7 +344,7 @@ impl ProposalBatch {
             self.writers.len(),
             "each transaction has its own outcome"
         );
-        drop(self.slot);
+        drop(self.in_flight_permit);
         for ((writer, _permit), outcome) in self.writers.into_iter().zip(outcomes) {
             // The writer may have stopped waiting.
             drop(writer.send(Ok(outcome)));
@@ -352,7 +352,7 @@ impl ProposalBatch {
     }
 
     fn fail(self, error: &StoreError) {
-        drop(self.slot);
+        drop(self.in_flight_permit);
         for (writer, _permit) in self.writers {
             drop(writer.send(Err(error.clone())));
         }
@@ -361,7 +361,7 @@ impl ProposalBatch {
 
 /// How many of the leading transactions, given by size, fit into one entry: at least one, even if
 /// it is too big.
-fn fitting(bytes: impl Iterator<Item = usize>) -> usize {
+fn count_fitting_txns(bytes: impl Iterator<Item = usize>) -> usize {
     let mut sum = 0;
     bytes
         .take(BATCH_TXNS_MAX)
@@ -373,14 +373,17 @@ fn fitting(bytes: impl Iterator<Item = usize>) -> usize {
         .count()
 }
 
-fn unknown(error: &ClientWriteError<TypeConfig>) -> StoreError {
+fn outcome_unknown_error(error: &ClientWriteError<TypeConfig>) -> StoreError {
     StoreError::OutcomeUnknown {
         reason: error.to_string(),
     }
 }
 
 /// Proposes a maintenance command to this member's Raft, and waits until it is applied.
-pub(super) async fn command(raft: &Raft, command: Command) -> Result<CommandResult, StoreError> {
+pub(super) async fn propose_locally(
+    raft: &Raft,
+    command: Command,
+) -> Result<CommandResult, StoreError> {
     match raft.client_write(Arc::new(command)).await {
         Ok(response) => Ok(response.data),
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
@@ -388,7 +391,7 @@ pub(super) async fn command(raft: &Raft, command: Command) -> Result<CommandResu
                 leader: forward.leader_id,
             })
         }
-        Err(RaftError::APIError(error)) => Err(unknown(&error)),
+        Err(RaftError::APIError(error)) => Err(outcome_unknown_error(&error)),
         Err(RaftError::Fatal(fatal)) => Err(StoreError::OutcomeUnknown {
             reason: fatal.to_string(),
         }),
@@ -396,12 +399,12 @@ pub(super) async fn command(raft: &Raft, command: Command) -> Result<CommandResu
 }
 
 /// Proposes a command to the leader, and waits until it is applied here.
-pub(crate) async fn command_to_leader(
+pub(crate) async fn propose_via_leader(
     leader: &LeaderClient,
     command: Command,
 ) -> Result<CommandResult, StoreError> {
     let shared = Arc::new(command);
-    let deadline = leader.deadline();
+    let deadline = leader.leader_wait_deadline();
     loop {
         let request = || PeerRequest::Propose(Arc::clone(&shared));
         match leader.call(request, WRITE_TIMEOUT, deadline).await? {
@@ -414,7 +417,7 @@ pub(crate) async fn command_to_leader(
                     reason: format!("the leader responded {other:?}"),
                 });
             }
-            LeaderReply::Local => match self::command(&leader.raft, (*shared).clone()).await {
+            LeaderReply::Local => match propose_locally(&leader.raft, (*shared).clone()).await {
                 Err(StoreError::NotLeader { .. }) if Instant::now() < deadline => {
                     tokio::time::sleep(LEADER_RETRY_INTERVAL).await;
                 }
@@ -425,7 +428,7 @@ pub(crate) async fn command_to_leader(
 }
 
 /// How long the last transactions may take when the store closes.
-pub(super) const DRAIN_MAX: Duration = Duration::from_secs(5);
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[cfg(test)]
 mod tests {
@@ -433,12 +436,12 @@ mod tests {
 
     #[test]
     fn an_entry_takes_as_many_transactions_as_fit_and_at_least_one() {
-        assert_eq!(fitting([10, 10].into_iter()), 2);
-        assert_eq!(fitting([BATCH_BYTES_MAX * 2, 1].into_iter()), 1);
-        assert_eq!(fitting([1, BATCH_BYTES_MAX, 1].into_iter()), 1);
-        assert_eq!(fitting([BATCH_BYTES_MAX / 2; 5].into_iter()), 2);
+        assert_eq!(count_fitting_txns([10, 10].into_iter()), 2);
+        assert_eq!(count_fitting_txns([BATCH_BYTES_MAX * 2, 1].into_iter()), 1);
+        assert_eq!(count_fitting_txns([1, BATCH_BYTES_MAX, 1].into_iter()), 1);
+        assert_eq!(count_fitting_txns([BATCH_BYTES_MAX / 2; 5].into_iter()), 2);
         assert_eq!(
-            fitting(std::iter::repeat_n(1, BATCH_TXNS_MAX * 2)),
+            count_fitting_txns(std::iter::repeat_n(1, BATCH_TXNS_MAX * 2)),
             BATCH_TXNS_MAX
         );
     }

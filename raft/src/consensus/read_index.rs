@@ -51,7 +51,7 @@ impl ReadIndexer {
                 .map_err(|_| StoreError::Closed)?;
             confirmed.await.unwrap_or(Err(StoreError::Closed))?;
         }
-        Ok(self.core.observers.published())
+        Ok(self.core.observers.published_revision())
     }
 }
 
@@ -75,9 +75,9 @@ pub(super) async fn serve<F: Future<Output = Result<(), StoreError>>>(
 ///
 /// # Errors
 /// [`StoreError::Unavailable`] when no quorum confirms it in time.
-pub(super) async fn confirm(leader: &LeaderClient) -> Result<(), StoreError> {
-    let confirmed = confirm_until(leader, leader.deadline()).await;
-    leader.record(&confirmed);
+pub(super) async fn confirm_leader(leader: &LeaderClient) -> Result<(), StoreError> {
+    let confirmed = confirm_until(leader, leader.leader_wait_deadline()).await;
+    leader.record_outcome(&confirmed);
     confirmed
 }
 

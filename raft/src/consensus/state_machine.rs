@@ -44,7 +44,7 @@ impl StateMachine {
                 core,
                 log,
                 applied,
-                pending,
+                pending_writes: pending,
                 changes: Vec::new(),
                 results: Vec::new(),
             }),
@@ -57,7 +57,7 @@ struct Applier {
     core: Arc<StoreCore>,
     log: RaftLog,
     applied: AppliedState,
-    pending: PendingWrites,
+    pending_writes: PendingWrites,
     changes: Vec<Arc<Change>>,
     results: Vec<(ApplyResponder<TypeConfig>, CommandResult)>,
 }
@@ -72,7 +72,7 @@ impl Applier {
                 item.map_err(|error| StoreError::storage("reading the log", error))?;
             let result = match entry.payload {
                 EntryPayload::Blank => CommandResult::Nothing,
-                EntryPayload::Normal(command) => self.command(&command)?,
+                EntryPayload::Normal(command) => self.apply_command(&command)?,
                 EntryPayload::Membership(membership) => {
                     self.applied.membership = StoredMembership::new(Some(entry.log_id), membership);
                     CommandResult::Nothing
@@ -82,19 +82,19 @@ impl Applier {
             if let Some(responder) = responder {
                 self.results.push((responder, result));
             }
-            if self.pending.bytes() >= APPLY_BATCH_BYTES_MAX {
-                self.write()?;
+            if self.pending_writes.bytes() >= APPLY_BATCH_BYTES_MAX {
+                self.flush()?;
             }
         }
-        self.write()
+        self.flush()
     }
 
-    fn command(&mut self, command: &Command) -> Result<CommandResult, StoreError> {
+    fn apply_command(&mut self, command: &Command) -> Result<CommandResult, StoreError> {
         match command {
             Command::Txns { time_ms, txns } => {
                 let now_ms = self.advance_clock(*time_ms);
                 let outcomes: Result<Vec<TxnOutcome>, StoreError> =
-                    txns.iter().map(|txn| self.txn(txn, now_ms)).collect();
+                    txns.iter().map(|txn| self.apply_txn(txn, now_ms)).collect();
                 outcomes.map(CommandResult::Txns)
             }
             Command::Compact { to } => {
@@ -111,7 +111,7 @@ impl Applier {
             Command::Expire { time_ms, keys_max } => {
                 // Expiry times are read from the database, so pending writes of earlier entries are
                 // flushed first.
-                self.write()?;
+                self.flush()?;
                 let now_ms = self.advance_clock(*time_ms);
                 self.expire(now_ms, *keys_max).map(CommandResult::Expired)
             }
@@ -125,21 +125,21 @@ impl Applier {
         progress.time_ms
     }
 
-    fn txn(&mut self, txn: &Txn, now_ms: u64) -> Result<TxnOutcome, StoreError> {
+    fn apply_txn(&mut self, txn: &Txn, now_ms: u64) -> Result<TxnOutcome, StoreError> {
         let revision = self.applied.progress.revision;
-        let mut view = self.pending.view(&self.core.state);
+        let mut view = self.pending_writes.view(&self.core.state);
         let (outcome, effects) = evaluate(&mut view, txn, revision, now_ms)?;
-        self.add(effects);
+        self.stage_effects(effects);
         Ok(outcome)
     }
 
     /// Deletes expired keys, each in a transaction of its own.
     fn expire(&mut self, now_ms: u64, keys_max: u32) -> Result<u32, StoreError> {
         let mut expired = 0;
-        for (_, key) in self.core.state.expired(now_ms, keys_max as usize)? {
-            let mut view = self.pending.view(&self.core.state);
+        for (_, key) in self.core.state.expired_keys(now_ms, keys_max as usize)? {
+            let mut view = self.pending_writes.view(&self.core.state);
             if let Some(effect) = transaction::expire(&mut view, &key, now_ms)? {
-                self.add(vec![effect]);
+                self.stage_effects(vec![effect]);
                 expired += 1;
             }
         }
@@ -147,7 +147,7 @@ impl Applier {
     }
 
     /// Assigns the next revision to the effects of a transaction.
-    fn add(&mut self, effects: Vec<Effect>) {
+    fn stage_effects(&mut self, effects: Vec<Effect>) {
         if effects.is_empty() {
             return;
         }
@@ -156,20 +156,20 @@ impl Applier {
         self.changes.extend(
             effects
                 .iter()
-                .map(|effect| Arc::new(effect.change(revision))),
+                .map(|effect| Arc::new(effect.to_change(revision))),
         );
-        self.pending.add(revision, effects);
+        self.pending_writes.add(revision, effects);
     }
 
     /// Writes the pending effects, notifies the observers, and then responds to the writers.
-    fn write(&mut self) -> Result<(), StoreError> {
-        let deadline_ms = self.pending.write(&self.core.state, &self.applied)?;
+    fn flush(&mut self) -> Result<(), StoreError> {
+        let deadline_ms = self.pending_writes.write(&self.core.state, &self.applied)?;
         let Progress {
             revision,
             compacted,
             ..
         } = self.applied.progress;
-        self.core.state.set_compacted(compacted);
+        self.core.state.set_compacted_revision(compacted);
         self.core.observers.publish(&self.changes, revision);
         self.changes.clear();
         for (responder, result) in self.results.drain(..) {
@@ -180,7 +180,7 @@ impl Applier {
             responder.send(result);
         }
         let long_log = self.report_applied();
-        self.signal(deadline_ms, revision, compacted, long_log);
+        self.wake_maintenance_if_needed(deadline_ms, revision, compacted, long_log);
         Ok(())
     }
 
@@ -196,19 +196,20 @@ impl Applier {
     }
 
     /// Replaces the state with a snapshot from another member.
-    async fn install(&mut self, received: ReceivedSnapshot) -> Result<(), StoreError> {
+    async fn install_snapshot(&mut self, received: ReceivedSnapshot) -> Result<(), StoreError> {
         self.applied = self
             .log
-            .install(received)
+            .install_snapshot(received)
             .await
             .map_err(|error| StoreError::storage("installing a snapshot", error))?;
-        self.pending = PendingWrites::new(&self.core.state);
+        self.pending_writes = PendingWrites::new(&self.core.state);
         self.report_applied();
         let core = Arc::clone(&self.core);
         let revision = self.applied.progress.revision;
         // Observers may take long. Nothing is applied meanwhile, but Raft keeps running.
         let notify = move || {
-            core.observers.replaced(&core.state, revision)?;
+            core.observers
+                .catch_up_after_snapshot(&core.state, revision)?;
             core.state.earliest_expiry_ms()
         };
         let deadline_ms = platform::spawn_blocking(notify)
@@ -216,14 +217,14 @@ impl Applier {
             .map_err(|error| StoreError::storage("notifying observers of a snapshot", error))??;
         let signals = &self.core.maintenance;
         signals
-            .deadline_ms
+            .next_expiry_ms
             .store(deadline_ms.unwrap_or(u64::MAX), Ordering::Release);
         signals.wake.notify_one();
         Ok(())
     }
 
     /// Wakes the maintenance task if a key now expires sooner, or the history or the log has become too long.
-    fn signal(
+    fn wake_maintenance_if_needed(
         &self,
         deadline_ms: Option<u64>,
         revision: Revision,
@@ -232,7 +233,10 @@ impl Applier {
     ) {
         let signals = &self.core.maintenance;
         let sooner = deadline_ms.is_some_and(|deadline_ms| {
-            deadline_ms < signals.deadline_ms.fetch_min(deadline_ms, Ordering::AcqRel)
+            deadline_ms
+                < signals
+                    .next_expiry_ms
+                    .fetch_min(deadline_ms, Ordering::AcqRel)
         });
         let long_history = revision.0 - compacted.0 > signals.history_revisions_max;
         if sooner || long_history || long_log {
@@ -249,9 +253,9 @@ pub(super) fn has_other_members(membership: &StoredMembership) -> bool {
 /// How big the log may become.
 pub(super) fn log_bytes_max(has_other_members: bool) -> u64 {
     if has_other_members {
-        platform::byte_limit(LOG_BYTES_MAX)
+        platform::scaled_byte_limit(LOG_BYTES_MAX)
     } else {
-        platform::byte_limit(LOG_BYTES_SINGLE_MEMBER_MAX)
+        platform::scaled_byte_limit(LOG_BYTES_SINGLE_MEMBER_MAX)
     }
 }
 
@@ -295,7 +299,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 "a snapshot marker is ahead of the state",
             ));
         };
-        applier.install(*received).await.map_err(|error| {
+        applier.install_snapshot(*received).await.map_err(|error| {
             applier.core.health.fail(error.to_string());
             io::Error::other(error)
         })

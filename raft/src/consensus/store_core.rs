@@ -57,7 +57,7 @@ impl StoreCore {
             snapshots,
             maintenance: MaintenanceSignals {
                 wake: Notify::new(),
-                deadline_ms: AtomicU64::new(deadline_ms.unwrap_or(u64::MAX)),
+                next_expiry_ms: AtomicU64::new(deadline_ms.unwrap_or(u64::MAX)),
                 history_revisions_max,
             },
             counters: Counters::default(),
@@ -90,7 +90,7 @@ pub(crate) struct MaintenanceSignals {
     /// Wakes the maintenance task early.
     pub(crate) wake: Notify,
     /// The earliest end of a time to live; [`u64::MAX`] if there is none.
-    pub(crate) deadline_ms: AtomicU64,
+    pub(crate) next_expiry_ms: AtomicU64,
     /// With more revisions of history the maintenance is woken to compact it.
     pub(crate) history_revisions_max: u64,
 }

@@ -153,7 +153,7 @@ pub(crate) trait PeerTransport: Send + Sync + 'static {
     ) -> Result<PeerResponse, PeerCallError>;
 
     /// Sends a snapshot of this member's state.
-    async fn snapshot(
+    async fn send_snapshot(
         &self,
         target: &PeerTarget,
         vote: Vote,
@@ -307,7 +307,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
             PeerRequest::Vote(rpc),
             option.hard_ttl(),
             RPCTypes::Vote,
-            vote,
+            into_vote_response,
         )
         .await
     }
@@ -321,7 +321,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
             PeerRequest::PreVote(rpc),
             option.hard_ttl(),
             RPCTypes::Vote,
-            vote,
+            into_vote_response,
         )
         .await
     }
@@ -335,7 +335,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         // The current state is sent. It is at least as new as the snapshot that Raft refers to, which is only a log position without data.
         let target = self.target();
-        let sent = self.transport.snapshot(&target, vote);
+        let sent = self.transport.send_snapshot(&target, vote);
         let result = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
@@ -374,7 +374,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
     }
 }
 
-fn vote(response: PeerResponse) -> Result<VoteResponse<TypeConfig>, PeerResponse> {
+fn into_vote_response(response: PeerResponse) -> Result<VoteResponse<TypeConfig>, PeerResponse> {
     match response {
         PeerResponse::Vote(vote) => Ok(vote),
         other => Err(other),
@@ -419,7 +419,7 @@ impl PeerTransport for NoPeers {
         Err(NoPeers::refuse(target))
     }
 
-    async fn snapshot(
+    async fn send_snapshot(
         &self,
         target: &PeerTarget,
         _vote: Vote,

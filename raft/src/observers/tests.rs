@@ -33,7 +33,7 @@ fn key(revision: u64) -> Bytes {
 }
 
 impl History for FakeHistory {
-    fn scan(&self, range: &Range, scan: &mut Scan<'_>) -> Result<(), StoreError> {
+    fn scan(&self, range: &Range, scan: &mut ScanCallback<'_>) -> Result<(), StoreError> {
         let upto = *self.revision.read();
         let kvs = (1..=upto.0)
             .filter(|revision| range.contains(&key(*revision)))
@@ -80,12 +80,12 @@ struct RecordingObserver {
 }
 
 impl Observer for RecordingObserver {
-    fn replace(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
+    fn replace_state(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
         let count = parts.into_iter().flatten().count();
         self.states.lock().push((count, revision));
     }
 
-    fn applied(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<Change>]) {
         let revisions = changes.iter().map(|change| change.revision.0);
         self.changes.lock().extend(revisions);
     }
@@ -116,7 +116,7 @@ impl Fixture {
         *self.history.revision.write() = Revision(upto);
         *self.history.compacted.write() = Revision(compacted);
         self.observers
-            .replaced(&self.history, Revision(upto))
+            .catch_up_after_snapshot(&self.history, Revision(upto))
             .unwrap();
     }
 
@@ -124,34 +124,42 @@ impl Fixture {
         let observer = Arc::new(RecordingObserver::default());
         let registration = self
             .observers
-            .observe(&self.history, range, observer.clone());
+            .register(&self.history, range, observer.clone());
         (observer, registration.unwrap())
     }
 }
 
 /// More revisions than a page has.
-const FAR: u64 = 3 * HISTORY_PAGE_ROWS_MAX as u64;
+const DISTANT_REVISION: u64 = 3 * HISTORY_PAGE_ROWS_MAX as u64;
 
 #[test]
-fn a_new_state_whose_history_reaches_back_is_replayed_without_a_gap() {
+fn skipped_changes_are_replayed_if_the_snapshot_has_their_history() {
     let fixture = Fixture::new(10);
     let (all, _all) = fixture.observe(Range::all());
     let (odd, _odd) = fixture.observe(Range::prefix("odd/"));
     fixture.publish(11);
-    fixture.replace_state(FAR, 11);
+    fixture.replace_state(DISTANT_REVISION, 11);
     let (late, _late) = fixture.observe(Range::all());
-    fixture.publish(FAR + 1);
+    fixture.publish(DISTANT_REVISION + 1);
 
-    assert_eq!(*all.changes.lock(), (11..=FAR + 1).collect::<Vec<_>>());
+    assert_eq!(
+        *all.changes.lock(),
+        (11..=DISTANT_REVISION + 1).collect::<Vec<_>>()
+    );
     assert_eq!(*all.states.lock(), [(10, Revision(10))]);
-    let odd_revisions: Vec<u64> = (11..=FAR + 1).filter(|at| at % 2 == 1).collect();
+    let odd_revisions: Vec<u64> = (11..=DISTANT_REVISION + 1)
+        .filter(|at| at % 2 == 1)
+        .collect();
     assert_eq!(*odd.changes.lock(), odd_revisions);
-    assert_eq!(*late.changes.lock(), [FAR + 1]);
-    assert_eq!(fixture.observers.published(), Revision(FAR + 1));
+    assert_eq!(*late.changes.lock(), [DISTANT_REVISION + 1]);
+    assert_eq!(
+        fixture.observers.published_revision(),
+        Revision(DISTANT_REVISION + 1)
+    );
 }
 
 #[test]
-fn a_new_state_with_a_shorter_history_replaces_the_old_one() {
+fn the_whole_state_is_replaced_if_the_skipped_changes_are_compacted() {
     let fixture = Fixture::new(10);
     let (odd, _odd) = fixture.observe(Range::prefix("odd/"));
     fixture.publish(11);
@@ -160,7 +168,7 @@ fn a_new_state_with_a_shorter_history_replaces_the_old_one() {
 
     assert_eq!(*odd.states.lock(), [(5, Revision(10)), (50, Revision(100))]);
     assert_eq!(*odd.changes.lock(), [11, 101]);
-    assert_eq!(fixture.observers.published(), Revision(101));
+    assert_eq!(fixture.observers.published_revision(), Revision(101));
 }
 
 /// An observer that blocks while its state is replaced the second time.
@@ -170,7 +178,7 @@ struct BlockingObserver {
 }
 
 impl Observer for BlockingObserver {
-    fn replace(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
+    fn replace_state(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
         parts.into_iter().flatten().for_each(drop);
         if revision > Revision(10) {
             self.entered.send(()).unwrap();
@@ -178,7 +186,7 @@ impl Observer for BlockingObserver {
         }
     }
 
-    fn applied(&self, _changes: &[Arc<Change>]) {}
+    fn apply_changes(&self, _changes: &[Arc<Change>]) {}
 }
 
 #[test]
@@ -192,17 +200,17 @@ fn an_observer_that_registers_while_states_are_replaced_misses_no_change() {
     });
     let _blocking = fixture
         .observers
-        .observe(&fixture.history, Range::all(), blocking)
+        .register(&fixture.history, Range::all(), blocking)
         .unwrap();
     std::thread::scope(|scope| {
         scope.spawn(|| fixture.replace_state(100, 50));
         has_entered.recv().unwrap();
         // The new revision is not published before the blocking observer has received the state.
-        assert_eq!(fixture.observers.published(), Revision(10));
+        assert_eq!(fixture.observers.published_revision(), Revision(10));
         let (late, _late) = fixture.observe(Range::all());
         assert_eq!(*late.states.lock(), [(100, Revision(100))]);
         release.send(()).unwrap();
-        while fixture.observers.published() < Revision(100) {
+        while fixture.observers.published_revision() < Revision(100) {
             std::thread::yield_now();
         }
         fixture.publish(101);

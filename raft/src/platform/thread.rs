@@ -50,7 +50,7 @@ impl RuntimeThread {
     }
 
     /// Waits until the thread has ended.
-    pub(crate) async fn ended(self) {
+    pub(crate) async fn join_async(self) {
         let panicked = match self {
             RuntimeThread::Thread(thread) => spawn_blocking(move || thread.join().is_err())
                 .await

@@ -28,11 +28,11 @@ const CURRENT_FILE: &str = "CURRENT";
 #[derive(Debug, Clone)]
 pub struct DiskBehavior {
     /// How long a sync takes.
-    pub sync: RangeInclusive<Duration>,
+    pub sync_latency: RangeInclusive<Duration>,
     /// How many of a thousand syncs are slow.
     pub slow_permille: u64,
     /// How long a slow sync takes.
-    pub slow_sync: RangeInclusive<Duration>,
+    pub slow_sync_latency: RangeInclusive<Duration>,
     /// Whether syncs wait until this is false again.
     pub frozen: bool,
     /// Whether writes and syncs fail.
@@ -42,9 +42,9 @@ pub struct DiskBehavior {
 impl Default for DiskBehavior {
     fn default() -> DiskBehavior {
         DiskBehavior {
-            sync: Duration::from_micros(200)..=Duration::from_millis(2),
+            sync_latency: Duration::from_micros(200)..=Duration::from_millis(2),
             slow_permille: 0,
-            slow_sync: Duration::from_millis(20)..=Duration::from_millis(500),
+            slow_sync_latency: Duration::from_millis(20)..=Duration::from_millis(500),
             frozen: false,
             failing: false,
         }
@@ -55,7 +55,7 @@ impl Default for DiskBehavior {
 #[derive(Default)]
 pub struct SimulatedDisk {
     behavior: Mutex<DiskBehavior>,
-    changed: Notify,
+    behavior_changed: Notify,
     databases: Mutex<BTreeMap<u64, Arc<Mutex<DatabaseFiles>>>>,
 }
 
@@ -63,7 +63,7 @@ impl SimulatedDisk {
     /// Changes how the disk behaves.
     pub fn set_behavior(&self, behavior: DiskBehavior) {
         *self.behavior.lock() = behavior;
-        self.changed.notify_waiters();
+        self.behavior_changed.notify_waiters();
     }
 
     pub(super) fn crash(&self, crash: Crash, simulation: &Simulation) {
@@ -84,14 +84,14 @@ impl SimulatedDisk {
         let duration = {
             let behavior = self.behavior.lock();
             if simulation.chance(behavior.slow_permille) {
-                simulation.random_duration(&behavior.slow_sync)
+                simulation.random_duration(&behavior.slow_sync_latency)
             } else {
-                simulation.random_duration(&behavior.sync)
+                simulation.random_duration(&behavior.sync_latency)
             }
         };
         tokio::time::sleep(duration).await;
         loop {
-            let changed = self.changed.notified();
+            let changed = self.behavior_changed.notified();
             let behavior = self.behavior.lock().clone();
             if behavior.failing {
                 return Err(disk_failure());
@@ -120,7 +120,7 @@ struct DatabaseFiles {
     /// How many batches have been synced.
     synced_batches: u64,
     /// Identifies the latest open instance. Only that instance can write.
-    opened: u64,
+    open_generation: u64,
 }
 
 impl DatabaseFiles {
@@ -140,14 +140,14 @@ impl DatabaseFiles {
     fn crash(&mut self, crash: Crash, simulation: &Simulation) {
         let written = self.written_batches();
         let kept = match crash {
-            Crash::Process => written,
+            Crash::ProcessKill => written,
             // A torn batch is dropped, along with all later batches.
-            Crash::Power => simulation.random(self.synced_batches..=written),
+            Crash::PowerLoss => simulation.random(self.synced_batches..=written),
         };
         self.sync(kept);
         self.unsynced.clear();
         self.current = self.synced.clone();
-        self.opened += 1;
+        self.open_generation += 1;
     }
 }
 
@@ -155,7 +155,7 @@ impl DatabaseFiles {
 struct OpenDatabase {
     machine: Arc<SimulatedMachine>,
     files: Arc<Mutex<DatabaseFiles>>,
-    opened: u64,
+    open_generation: u64,
     path: PathBuf,
     /// Whether this is the database that the store uses, and not a received snapshot that waits to be installed. Only then do writes emit a
     /// `StorageEvent`.
@@ -169,16 +169,16 @@ pub(super) fn open(
     path: &Path,
     create: bool,
 ) -> Result<Box<dyn SimulatedDatabase>, DbError> {
-    let files = find(&machine, path, create)?;
-    let opened = {
+    let files = find_or_create_database(&machine, path, create)?;
+    let open_generation = {
         let mut files = files.lock();
-        files.opened += 1;
-        files.opened
+        files.open_generation += 1;
+        files.open_generation
     };
     Ok(Box::new(OpenDatabase {
         machine,
         files,
-        opened,
+        open_generation,
         path: path.to_owned(),
         active: AtomicBool::new(false),
         removed_on_close: AtomicBool::new(false),
@@ -196,7 +196,7 @@ impl SimulatedDatabase for OpenDatabase {
         }
         {
             let mut files = self.files.lock();
-            if files.opened != self.opened {
+            if files.open_generation != self.open_generation {
                 return Err(DbError::new("the simulated disk is gone"));
             }
             files.current.write(&writes);
@@ -210,7 +210,7 @@ impl SimulatedDatabase for OpenDatabase {
 
     fn sync_now(&self) -> Result<(), DbError> {
         let mut files = self.files.lock();
-        if self.machine.disk.is_failing() || files.opened != self.opened {
+        if self.machine.disk.is_failing() || files.open_generation != self.open_generation {
             return Err(disk_failure());
         }
         let written = files.written_batches();
@@ -223,7 +223,7 @@ impl SimulatedDatabase for OpenDatabase {
             let written = self.files.lock().written_batches();
             self.machine.disk.sync(&self.machine.simulation).await?;
             let mut files = self.files.lock();
-            if files.opened == self.opened {
+            if files.open_generation == self.open_generation {
                 files.sync(written);
             }
             Ok(())
@@ -242,7 +242,7 @@ impl SimulatedDatabase for OpenDatabase {
         open(Arc::clone(&self.machine), path, false)
     }
 
-    fn activated(&self) {
+    fn on_activated(&self) {
         event::emit_opened(&self.machine, &self.tables());
         self.active.store(true, Ordering::Relaxed);
     }
@@ -254,7 +254,7 @@ impl SimulatedDatabase for OpenDatabase {
 
 impl Drop for OpenDatabase {
     fn drop(&mut self) {
-        let crashed = self.files.lock().opened != self.opened;
+        let crashed = self.files.lock().open_generation != self.open_generation;
         if !crashed && self.removed_on_close.load(Ordering::Relaxed) {
             datadir::remove_directory(&self.path);
         }
@@ -262,7 +262,7 @@ impl Drop for OpenDatabase {
 }
 
 /// The database in a directory.
-fn find(
+fn find_or_create_database(
     machine: &SimulatedMachine,
     path: &Path,
     create: bool,

@@ -100,10 +100,10 @@ pub(super) fn emit_writes(machine: &SimulatedMachine, writes: &[TableWrite]) {
             // The new value of a key is written right before the row that records the change in the history.
             TableWrite::Put(ColumnFamily::Current, ..) => put = Some(write),
             TableWrite::Put(ColumnFamily::Changes, key, row) => {
-                machine.emit(changed(key, row, put.take()));
+                machine.emit(changed_event(key, row, put.take()));
             }
             TableWrite::Put(ColumnFamily::Log, _, value) => {
-                machine.emit(StorageEvent::Entry(entry(value)));
+                machine.emit(StorageEvent::Entry(logged_entry(value)));
             }
             TableWrite::DeleteRange(ColumnFamily::Log, start, _) => {
                 // A purge also writes its position; a truncation does not.
@@ -123,7 +123,7 @@ pub(super) fn emit_writes(machine: &SimulatedMachine, writes: &[TableWrite]) {
                     machine.emit(StorageEvent::Purged { last });
                 }
                 keys::META_APPLIED => {
-                    if let Some(applied) = applied(value) {
+                    if let Some(applied) = applied_position(value) {
                         machine.emit(StorageEvent::Applied(applied));
                     }
                 }
@@ -134,7 +134,7 @@ pub(super) fn emit_writes(machine: &SimulatedMachine, writes: &[TableWrite]) {
     }
 }
 
-fn changed(key: &[u8], row: &[u8], put: Option<&TableWrite>) -> StorageEvent {
+fn changed_event(key: &[u8], row: &[u8], put: Option<&TableWrite>) -> StorageEvent {
     let row: ChangeRow = decode(row);
     let value = match put {
         Some(TableWrite::Put(_, key, record)) if row.put => {
@@ -168,10 +168,12 @@ pub(super) fn emit_opened(machine: &SimulatedMachine, tables: &Tables) {
         log: tables
             .family(ColumnFamily::Log)
             .values()
-            .map(|row| entry(row))
+            .map(|row| logged_entry(row))
             .collect(),
         purged: purged.as_ref().map(position),
-        applied: meta.get(keys::META_APPLIED).and_then(|row| applied(row)),
+        applied: meta
+            .get(keys::META_APPLIED)
+            .and_then(|row| applied_position(row)),
     });
     if let Some(row) = meta.get(keys::META_VOTE) {
         let vote: Vote = decode(row);
@@ -194,7 +196,7 @@ fn vote_event(vote: &Vote) -> StorageEvent {
     }
 }
 
-fn entry(row: &[u8]) -> LoggedEntry {
+fn logged_entry(row: &[u8]) -> LoggedEntry {
     let entry: Entry = decode(row);
     let id = entry.log_id();
     LoggedEntry {
@@ -204,7 +206,7 @@ fn entry(row: &[u8]) -> LoggedEntry {
     }
 }
 
-fn applied(row: &[u8]) -> Option<AppliedPosition> {
+fn applied_position(row: &[u8]) -> Option<AppliedPosition> {
     let applied: AppliedState = decode(row);
     applied.last.map(|last| AppliedPosition {
         index: last.index,

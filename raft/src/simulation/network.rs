@@ -29,13 +29,13 @@ use crate::snapshot::{OutgoingSnapshot, SnapshotTransfers};
 use crate::type_config::Vote;
 
 /// How long the sender tries to connect to a machine that does not answer.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a silent connection stays open; the same as for real connections.
-const SILENCE_MAX: Duration = PEER_PING_AFTER.saturating_add(PEER_PING_TIMEOUT);
+const KEEPALIVE_TIMEOUT: Duration = PEER_PING_AFTER.saturating_add(PEER_PING_TIMEOUT);
 /// How many of a thousand undelivered requests fail to connect. The others lose an established connection.
 const NOT_CONNECTED_PERMILLE: u64 = 300;
 /// How long the sender of a snapshot waits for the response.
-const SNAPSHOT_RESPONSE_MAX: Duration = Duration::from_secs(10);
+const SNAPSHOT_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Chunks of a snapshot that wait for the receiver.
 const SNAPSHOT_CHUNKS_MAX: usize = 4;
 
@@ -49,7 +49,7 @@ pub struct NetworkBehavior {
     /// How many of a thousand messages are late.
     pub late_permille: u64,
     /// The delay of a late message.
-    pub late: RangeInclusive<Duration>,
+    pub late_delay: RangeInclusive<Duration>,
     /// How many of a thousand messages are delivered twice. Applies only to Raft's own requests.
     pub duplicated_permille: u64,
 }
@@ -60,7 +60,7 @@ impl Default for NetworkBehavior {
             delay: Duration::from_micros(100)..=Duration::from_millis(2),
             lost_permille: 0,
             late_permille: 0,
-            late: Duration::from_millis(50)..=Duration::from_secs(3),
+            late_delay: Duration::from_millis(50)..=Duration::from_secs(3),
             duplicated_permille: 0,
         }
     }
@@ -72,7 +72,7 @@ pub struct SimulatedNetwork {
     behavior: Mutex<NetworkBehavior>,
     listeners: Mutex<BTreeMap<String, Listener>>,
     /// Directions that are cut, as pairs of sender and receiver.
-    cuts: Mutex<BTreeSet<(String, String)>>,
+    cut_links: Mutex<BTreeSet<(String, String)>>,
 }
 
 /// A machine whose store accepts requests.
@@ -90,12 +90,14 @@ impl SimulatedNetwork {
 
     /// Drops all messages from one machine to another. The other direction is not changed.
     pub fn cut(&self, from: &str, to: &str) {
-        self.cuts.lock().insert((from.to_owned(), to.to_owned()));
+        self.cut_links
+            .lock()
+            .insert((from.to_owned(), to.to_owned()));
     }
 
     /// Removes all cuts.
     pub fn heal(&self) {
-        self.cuts.lock().clear();
+        self.cut_links.lock().clear();
     }
 
     pub(super) fn remove_listener(&self, address: &str) {
@@ -109,7 +111,7 @@ impl SimulatedNetwork {
     /// How long a message takes; `None` if it is lost.
     fn delay(&self, simulation: &Simulation, from: &str, to: &str) -> Option<Duration> {
         let behavior = self.behavior.lock();
-        let cuts = self.cuts.lock();
+        let cuts = self.cut_links.lock();
         if !cuts.is_empty() && cuts.contains(&(from.to_owned(), to.to_owned())) {
             return None;
         }
@@ -118,12 +120,12 @@ impl SimulatedNetwork {
         }
         let delay = simulation.random_duration(&behavior.delay);
         if simulation.chance(behavior.late_permille) {
-            return Some(delay + simulation.random_duration(&behavior.late));
+            return Some(delay + simulation.random_duration(&behavior.late_delay));
         }
         Some(delay)
     }
 
-    fn duplicates(&self, simulation: &Simulation) -> bool {
+    fn should_duplicate(&self, simulation: &Simulation) -> bool {
         let permille = self.behavior.lock().duplicated_permille;
         simulation.chance(permille)
     }
@@ -182,7 +184,7 @@ struct Envelope {
 
 type CallResult = Result<PeerResponse, PeerCallError>;
 
-fn lost(target: &PeerTarget) -> PeerCallError {
+fn no_response_error(target: &PeerTarget) -> PeerCallError {
     PeerCallError::OutcomeUnknown(format!("{} does not answer", target.address))
 }
 
@@ -207,7 +209,7 @@ async fn handle(
         return Err(PeerCallError::NotSent("it is still starting".to_owned()));
     };
     handler
-        .check(&sender.cluster, to)
+        .check_recipient(&sender.cluster, to)
         .map_err(PeerCallError::Rejected)?;
     match payload {
         Payload::Request(request) => Ok(handler.handle(sender.node_id, request).await),
@@ -278,9 +280,9 @@ impl SimulatedTransport {
     fn undelivered(&self, target: &PeerTarget, timeout: Duration) -> (Duration, PeerCallError) {
         if self.machine.simulation.chance(NOT_CONNECTED_PERMILLE) {
             let reason = format!("{} cannot be connected", target.address);
-            (timeout.min(CONNECT_MAX), PeerCallError::NotSent(reason))
+            (timeout.min(CONNECT_TIMEOUT), PeerCallError::NotSent(reason))
         } else {
-            (timeout.min(SILENCE_MAX), lost(target))
+            (timeout.min(KEEPALIVE_TIMEOUT), no_response_error(target))
         }
     }
 }
@@ -295,7 +297,7 @@ impl PeerTransport for SimulatedTransport {
     ) -> CallResult {
         let simulation = &self.machine.simulation;
         if may_be_duplicated(&request)
-            && simulation.network.duplicates(simulation)
+            && simulation.network.should_duplicate(simulation)
             && let Some(delay) = self.delay_to(target)
         {
             let duplicate = self.envelope(target, Payload::Request(request.clone()));
@@ -314,18 +316,18 @@ impl PeerTransport for SimulatedTransport {
                 Ok(result) => result,
                 // The response is lost, which the sender notices after a delay.
                 Err(_) => {
-                    tokio::time::sleep(SILENCE_MAX).await;
-                    Err(lost(target))
+                    tokio::time::sleep(KEEPALIVE_TIMEOUT).await;
+                    Err(no_response_error(target))
                 }
             }
         };
         match tokio::time::timeout(timeout, waiting).await {
             Ok(result) => result,
-            Err(_) => Err(lost(target)),
+            Err(_) => Err(no_response_error(target)),
         }
     }
 
-    async fn snapshot(&self, target: &PeerTarget, vote: Vote) -> CallResult {
+    async fn send_snapshot(&self, target: &PeerTarget, vote: Vote) -> CallResult {
         let outgoing = OutgoingSnapshot::take(&self.snapshots)
             .await
             .map_err(|error| PeerCallError::NotSent(format!("taking a snapshot: {error}")))?;
@@ -337,8 +339,8 @@ impl PeerTransport for SimulatedTransport {
         while let Some(chunk) = stream.next().await {
             // A lost message breaks the connection.
             let Some(delay) = self.delay_to(target) else {
-                tokio::time::sleep(CONNECT_MAX).await;
-                return Err(lost(target));
+                tokio::time::sleep(CONNECT_TIMEOUT).await;
+                return Err(no_response_error(target));
             };
             tokio::time::sleep(delay).await;
             if sending.send(chunk).await.is_err() {
@@ -346,9 +348,9 @@ impl PeerTransport for SimulatedTransport {
             }
         }
         drop(sending);
-        match tokio::time::timeout(SNAPSHOT_RESPONSE_MAX, result).await {
+        match tokio::time::timeout(SNAPSHOT_RESPONSE_TIMEOUT, result).await {
             Ok(Ok(result)) => result,
-            _ => Err(lost(target)),
+            _ => Err(no_response_error(target)),
         }
     }
 }

@@ -22,9 +22,9 @@ pub(crate) struct IncomingSnapshot {
     directory: TemporaryDirectory,
     /// The files that are not complete. `None` until the first chunk has arrived.
     files: Option<VecDeque<FileEntry>>,
-    open: Option<File>,
+    open_file: Option<File>,
     /// Bytes of the open file that may not be durable yet.
-    unsynced: u64,
+    unsynced_bytes: u64,
 }
 
 fn invalid(reason: impl Into<String>) -> io::Error {
@@ -42,8 +42,8 @@ impl IncomingSnapshot {
                 transfers,
                 directory,
                 files: None,
-                open: None,
-                unsynced: 0,
+                open_file: None,
+                unsynced_bytes: 0,
             })
         })
         .await
@@ -62,7 +62,7 @@ impl IncomingSnapshot {
         let chunk = codec::decode(chunk).map_err(|error| invalid(error.to_string()))?;
         match (chunk, &mut self.files) {
             (SnapshotChunk::Files(files), None) => {
-                check(&files)?;
+                validate_file_names(&files)?;
                 self.files = Some(files.into());
                 self.finish_files()
             }
@@ -78,16 +78,16 @@ impl IncomingSnapshot {
                     invalid(format!("{} is longer than was announced", entry.name))
                 })?;
                 let file = self
-                    .open
+                    .open_file
                     .as_mut()
                     .ok_or_else(|| invalid("received bytes that belong to no file"))?;
                 file.write_all(&bytes)?;
                 fail::fail_point!("snapshot-received-part");
-                self.unsynced += length;
+                self.unsynced_bytes += length;
                 // Frequent syncs keep each sync short, because log writes wait for the same disk.
-                if self.unsynced >= SNAPSHOT_SYNC_BYTES {
+                if self.unsynced_bytes >= SNAPSHOT_SYNC_BYTES {
                     file.sync_data()?;
-                    self.unsynced = 0;
+                    self.unsynced_bytes = 0;
                 }
                 self.finish_files()
             }
@@ -100,7 +100,7 @@ impl IncomingSnapshot {
     fn finish_files(&mut self) -> io::Result<()> {
         let files = self.files.as_mut().expect("its files were announced");
         while let Some(entry) = files.front() {
-            let file = match &mut self.open {
+            let file = match &mut self.open_file {
                 Some(file) => file,
                 closed => {
                     let path = self.directory.path.join(&entry.name);
@@ -111,8 +111,8 @@ impl IncomingSnapshot {
                 return Ok(());
             }
             file.sync_all()?;
-            self.unsynced = 0;
-            self.open = None;
+            self.unsynced_bytes = 0;
+            self.open_file = None;
             files.pop_front();
         }
         Ok(())
@@ -137,7 +137,7 @@ impl IncomingSnapshot {
             File::open(&self.transfers.data_dir)?.sync_all()?;
             fail::fail_point!("snapshot-received");
             let received = ReceivedSnapshot::open(&self.transfers, self.directory)?;
-            received.check(&vote)?;
+            received.check_term(&vote)?;
             Ok((received.meta(), SnapshotData::Received(Box::new(received))))
         })
         .await
@@ -145,7 +145,7 @@ impl IncomingSnapshot {
 }
 
 /// Refuses file names that would be outside the directory.
-fn check(files: &[FileEntry]) -> io::Result<()> {
+fn validate_file_names(files: &[FileEntry]) -> io::Result<()> {
     if files.is_empty() || files.len() > SNAPSHOT_FILES_MAX {
         return Err(invalid(format!("a snapshot of {} files", files.len())));
     }
@@ -173,15 +173,15 @@ mod tests {
             name: name.to_owned(),
             bytes: 1,
         };
-        assert!(check(&[entry("CURRENT"), entry("000012.sst")]).is_ok());
+        assert!(validate_file_names(&[entry("CURRENT"), entry("000012.sst")]).is_ok());
         for bad in ["", ".", "..", "/a", "a/b", "a/", "../a", "./a"] {
-            assert!(check(&[entry(bad)]).is_err(), "{bad:?}");
+            assert!(validate_file_names(&[entry(bad)]).is_err(), "{bad:?}");
         }
-        assert!(check(&[entry("a"), entry("a")]).is_err());
-        assert!(check(&[]).is_err());
+        assert!(validate_file_names(&[entry("a"), entry("a")]).is_err());
+        assert!(validate_file_names(&[]).is_err());
         let many: Vec<FileEntry> = (0..=SNAPSHOT_FILES_MAX)
             .map(|n| entry(&n.to_string()))
             .collect();
-        assert!(check(&many).is_err());
+        assert!(validate_file_names(&many).is_err());
     }
 }

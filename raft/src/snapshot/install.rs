@@ -25,7 +25,7 @@ pub(crate) struct ReceivedSnapshot {
     name: String,
     applied: AppliedState,
     /// The revision up to which compacted history has been deleted from this database.
-    collected: Revision,
+    garbage_collected_revision: Revision,
     last: LogId,
 }
 
@@ -69,7 +69,7 @@ impl ReceivedSnapshot {
             data_dir,
             name,
             applied,
-            collected: collected.unwrap_or_default(),
+            garbage_collected_revision: collected.unwrap_or_default(),
             last,
         })
     }
@@ -82,7 +82,7 @@ impl ReceivedSnapshot {
 
     /// Refuses an entry of a later term than the sender's vote. A sender that was deposed between its vote and its
     /// checkpoint sends such a state.
-    pub(super) fn check(&self, vote: &Vote) -> io::Result<()> {
+    pub(super) fn check_term(&self, vote: &Vote) -> io::Result<()> {
         let (term, sender_term) = (self.last.leader_id.term, vote.leader_id.term);
         if term > sender_term {
             return Err(io::Error::new(
@@ -106,11 +106,15 @@ impl ReceivedSnapshot {
         self.copy_vote_and_log(&state.db)?;
         self.db.sync_blocking().map_err(io::Error::other)?;
         fail::fail_point!("install-before-switch");
-        datadir::set_active(&self.data_dir, &self.name)?;
+        datadir::set_active_database(&self.data_dir, &self.name)?;
         fail::fail_point!("install-after-switch");
         let db = Arc::into_inner(self.db)
             .ok_or_else(|| io::Error::other("a received database is in use"))?;
-        state.replace(db, self.applied.progress.compacted, self.collected);
+        state.replace(
+            db,
+            self.applied.progress.compacted,
+            self.garbage_collected_revision,
+        );
         Ok(self.applied)
     }
 

@@ -82,7 +82,7 @@ impl OutgoingSnapshot {
         let first = codec::encode(&SnapshotChunk::Files(self.files.clone()));
         let reader = FileReader {
             files: self.files.into(),
-            open: None,
+            open_file: None,
             directory: self.directory,
             transfer: self.transfer,
         };
@@ -124,7 +124,7 @@ impl ChunkSender {
 
 struct FileReader {
     files: VecDeque<FileEntry>,
-    open: Option<File>,
+    open_file: Option<File>,
     directory: TemporaryDirectory,
     transfer: TransferGuard,
 }
@@ -135,10 +135,10 @@ impl FileReader {
         while let Some(entry) = self.files.front_mut() {
             if entry.bytes == 0 {
                 self.files.pop_front();
-                self.open = None;
+                self.open_file = None;
                 continue;
             }
-            let file = match &mut self.open {
+            let file = match &mut self.open_file {
                 Some(file) => file,
                 closed => closed.insert(File::open(self.directory.path.join(&entry.name))?),
             };
@@ -166,7 +166,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 struct RateLimiter {
     bytes_per_second: u64,
     /// The earliest time at which the rate limit allows the next chunk.
-    free_at: Option<Instant>,
+    next_allowed_at: Option<Instant>,
     /// When the last chunk was sent.
     last_sent: Option<Instant>,
 }
@@ -175,7 +175,7 @@ impl RateLimiter {
     fn new(bytes_per_second: u64) -> RateLimiter {
         RateLimiter {
             bytes_per_second,
-            free_at: None,
+            next_allowed_at: None,
             last_sent: None,
         }
     }
@@ -187,10 +187,10 @@ impl RateLimiter {
             .map(|last_sent| now.saturating_duration_since(last_sent));
         let pause_end = now + chunk_time.unwrap_or_default().min(PAUSE_MAX);
         let send_at = self
-            .free_at
+            .next_allowed_at
             .map_or(pause_end, |free_at| free_at.max(pause_end));
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-        self.free_at = Some(send_at + cost);
+        self.next_allowed_at = Some(send_at + cost);
         self.last_sent = Some(send_at);
         send_at
     }

@@ -85,7 +85,7 @@ fn compact_entry(index: u64, to: u64) -> Entry {
 
 /// The log and state of a member.
 struct TestMember {
-    machine: StateMachine,
+    state_machine: StateMachine,
     log: RaftLog,
     core: Arc<StoreCore>,
     data_dir: DataDir,
@@ -98,12 +98,12 @@ struct RecordingObserver {
 }
 
 impl Observer for RecordingObserver {
-    fn replace(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
+    fn replace_state(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
         parts.into_iter().flatten().for_each(drop);
         self.states.lock().push(revision);
     }
 
-    fn applied(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<Change>]) {
         let revisions = changes.iter().map(|change| change.revision.0);
         self.changes.lock().extend(revisions);
     }
@@ -112,13 +112,13 @@ impl Observer for RecordingObserver {
 impl TestMember {
     fn open(path: &Path) -> TestMember {
         let mut data_dir = DataDir::open(path, Some("c"), &crate::Bootstrap::NewCluster).unwrap();
-        let db = Db::open(&data_dir.database(), !data_dir.is_ready()).unwrap();
+        let db = Db::open(&data_dir.database_path(), !data_dir.is_ready()).unwrap();
         data_dir.set_ready().unwrap();
         let identity = data_dir.owner().clone();
         let (core, applied) = StoreCore::new(identity, db, path, 1_000_000).unwrap();
         let log = RaftLog::open(Arc::clone(&core), true).unwrap();
         TestMember {
-            machine: StateMachine::new(Arc::clone(&core), log.clone(), applied),
+            state_machine: StateMachine::new(Arc::clone(&core), log.clone(), applied),
             log,
             core,
             data_dir,
@@ -128,7 +128,7 @@ impl TestMember {
     async fn append_and_apply(&mut self, entries: Vec<Entry>) {
         self.append(entries.clone()).await;
         let items = entries.into_iter().map(|entry| Ok((entry, None)));
-        self.machine
+        self.state_machine
             .apply(futures::stream::iter(items))
             .await
             .unwrap();
@@ -153,7 +153,7 @@ impl TestMember {
     fn observe(&self) -> (Arc<RecordingObserver>, ObserverRegistration) {
         let observer = Arc::new(RecordingObserver::default());
         let observers = &self.core.observers;
-        let registration = observers.observe(&self.core.state, Range::all(), observer.clone());
+        let registration = observers.register(&self.core.state, Range::all(), observer.clone());
         (observer, registration.unwrap())
     }
 
@@ -170,7 +170,7 @@ impl TestMember {
         page.kvs
     }
 
-    fn databases(&self) -> Vec<String> {
+    fn database_dirs(&self) -> Vec<String> {
         let mut names: Vec<String> = fs::read_dir(self.data_dir.path())
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
@@ -181,10 +181,13 @@ impl TestMember {
     }
 }
 
-async fn send(from: &TestMember, to: &TestMember) -> io::Result<(SnapshotMeta, SnapshotData)> {
+async fn transfer_snapshot(
+    from: &TestMember,
+    to: &TestMember,
+) -> io::Result<(SnapshotMeta, SnapshotData)> {
     let outgoing = OutgoingSnapshot::take(&from.core.snapshots).await?;
     assert!(outgoing.bytes() > 0);
-    assert!(from.core.snapshots.needs_log());
+    assert!(from.core.snapshots.receiver_needs_log());
     let mut parts = Box::pin(outgoing.into_stream());
     let mut incoming = IncomingSnapshot::begin(&to.core.snapshots).await?;
     while let Some(part) = parts.next().await {
@@ -192,8 +195,8 @@ async fn send(from: &TestMember, to: &TestMember) -> io::Result<(SnapshotMeta, S
     }
     drop(parts);
     // The receiver needs the log until it has installed the snapshot.
-    assert!(from.core.snapshots.needs_log());
-    let later = Instant::now() + SNAPSHOT_INSTALL_MAX;
+    assert!(from.core.snapshots.receiver_needs_log());
+    let later = Instant::now() + SNAPSHOT_INSTALL_TIME_MAX;
     assert!(!from.core.snapshots.outgoing.lock().need_log(later));
     incoming.finish(&vote(TERM)).await
 }
@@ -208,11 +211,11 @@ async fn an_installed_snapshot_continues_the_history() {
     let (observer, registration) = receiver.observe();
     let before = receiver.core.state.range(&Range::all(), None, 0).unwrap();
 
-    let (meta, data) = send(&sender, &receiver).await.unwrap();
+    let (meta, data) = transfer_snapshot(&sender, &receiver).await.unwrap();
     assert_eq!(meta.last_log_id, Some(log_id(400)));
-    assert_eq!(sender.databases(), ["db"]);
+    assert_eq!(sender.database_dirs(), ["db"]);
     receiver
-        .machine
+        .state_machine
         .install_snapshot(&meta, data)
         .await
         .unwrap();
@@ -233,7 +236,7 @@ async fn an_installed_snapshot_continues_the_history() {
     let known = receiver
         .core
         .maintenance
-        .deadline_ms
+        .next_expiry_ms
         .load(Ordering::Acquire);
     assert_eq!(known, deadline);
     // The log begins after the snapshot. The vote is kept.
@@ -246,21 +249,26 @@ async fn an_installed_snapshot_continues_the_history() {
         .append_and_apply((401..=420).map(put_entry).collect())
         .await;
     assert_eq!(*observer.changes.lock(), (101..=420).collect::<Vec<_>>());
-    let names = receiver.databases();
+    let names = receiver.database_dirs();
     assert_eq!(names.len(), 1, "the old database is removed: {names:?}");
     assert!(names[0].starts_with(RECEIVED_PREFIX), "{names:?}");
 
     let contents = receiver.contents();
     drop((registration, receiver));
-    let mut again = TestMember::open(&path);
-    assert_eq!(again.contents(), contents);
-    assert_eq!(again.core.observers.published(), Revision(420));
-    assert_eq!(again.log.read_vote().await.unwrap(), Some(vote(TERM)));
-    let (applied, _) = again.machine.applied_state().await.unwrap();
+    let mut reopened = TestMember::open(&path);
+    assert_eq!(reopened.contents(), contents);
+    assert_eq!(reopened.core.observers.published_revision(), Revision(420));
+    assert_eq!(reopened.log.read_vote().await.unwrap(), Some(vote(TERM)));
+    let (applied, _) = reopened.state_machine.applied_state().await.unwrap();
     assert_eq!(applied, Some(log_id(420)));
-    assert_eq!(again.log.len(), 20);
+    assert_eq!(reopened.log.len(), 20);
     assert_eq!(
-        again.data_dir.database().file_name().unwrap().to_str(),
+        reopened
+            .data_dir
+            .database_path()
+            .file_name()
+            .unwrap()
+            .to_str(),
         Some(&*names[0])
     );
 }
@@ -274,16 +282,19 @@ async fn an_installed_snapshot_with_a_shorter_history_replaces_the_state_of_obse
     let mut receiver = TestMember::with_writes(&directory.path().join("b"), 100).await;
     let (observer, _registration) = receiver.observe();
 
-    let (meta, data) = send(&sender, &receiver).await.unwrap();
+    let (meta, data) = transfer_snapshot(&sender, &receiver).await.unwrap();
     receiver
-        .machine
+        .state_machine
         .install_snapshot(&meta, data)
         .await
         .unwrap();
 
     assert_eq!(receiver.contents(), sender.contents());
-    assert_eq!(receiver.core.state.compacted(), Revision(300));
-    assert_eq!(receiver.core.state.collected(), Revision(300));
+    assert_eq!(receiver.core.state.compacted_revision(), Revision(300));
+    assert_eq!(
+        receiver.core.state.garbage_collected_revision(),
+        Revision(300)
+    );
     assert_eq!(*observer.states.lock(), [Revision(100), Revision(400)]);
     assert_eq!(*observer.changes.lock(), [] as [u64; 0]);
     let error = receiver.changes(101, 400).unwrap_err();
@@ -309,17 +320,17 @@ async fn entries_after_an_installed_snapshot_stay_in_the_log() {
     let mut receiver = TestMember::with_writes(&path, 100).await;
     // The receiver has the entries, but does not know that they are committed.
     receiver.append((101..=500).map(put_entry).collect()).await;
-    let (meta, data) = send(&sender, &receiver).await.unwrap();
+    let (meta, data) = transfer_snapshot(&sender, &receiver).await.unwrap();
     receiver
-        .machine
+        .state_machine
         .install_snapshot(&meta, data)
         .await
         .unwrap();
     receiver.log.purge(log_id(400)).await.unwrap();
     receiver.append(vec![put_entry(501)]).await;
 
-    for again in [false, true] {
-        if again {
+    for reopen in [false, true] {
+        if reopen {
             drop(receiver);
             receiver = TestMember::open(&path);
         }
@@ -335,14 +346,14 @@ async fn appends_after_a_snapshot_wait_until_it_is_installed() {
     let sender = TestMember::with_writes(&directory.path().join("a"), 400).await;
     let path = directory.path().join("b");
     let mut receiver = TestMember::with_writes(&path, 100).await;
-    let (meta, data) = send(&sender, &receiver).await.unwrap();
+    let (meta, data) = transfer_snapshot(&sender, &receiver).await.unwrap();
     let mut log = receiver.log.clone();
     let (done, written) = TypeConfig::oneshot();
     let mut append = Box::pin(log.append([put_entry(401)], IOFlushed::signal(done)));
     // The append waits, because writing it now would leave a gap in the log.
     assert!(futures::poll!(&mut append).is_pending());
     receiver
-        .machine
+        .state_machine
         .install_snapshot(&meta, data)
         .await
         .unwrap();
@@ -362,18 +373,18 @@ async fn incomplete_and_damaged_snapshots_are_removed() {
     let receiver = TestMember::with_writes(&directory.path().join("b"), 10).await;
     let mut stream = Box::pin(OutgoingSnapshot::stream(&sender.core.snapshots));
     assert_eq!(
-        sender.databases(),
+        sender.database_dirs(),
         ["db"],
         "the checkpoint is taken with the first chunk"
     );
     assert!(stream.next().await.is_some());
-    assert!(sender.core.snapshots.needs_log());
+    assert!(sender.core.snapshots.receiver_needs_log());
     drop(stream);
     assert!(
-        !sender.core.snapshots.needs_log(),
+        !sender.core.snapshots.receiver_needs_log(),
         "the log is not kept after the stream is dropped"
     );
-    assert_eq!(sender.databases(), ["db"]);
+    assert_eq!(sender.database_dirs(), ["db"]);
     let parts: Vec<Bytes> = OutgoingSnapshot::stream(&sender.core.snapshots)
         .collect()
         .await;
@@ -409,13 +420,13 @@ async fn incomplete_and_damaged_snapshots_are_removed() {
         };
         let error = finished.expect_err(what);
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{what}: {error}");
-        assert_eq!(receiver.databases(), ["db"], "{what}");
+        assert_eq!(receiver.database_dirs(), ["db"], "{what}");
     }
     // A received snapshot that is not installed is removed too.
-    let (_, data) = send(&sender, &receiver).await.unwrap();
-    assert_eq!(receiver.databases().len(), 2);
+    let (_, data) = transfer_snapshot(&sender, &receiver).await.unwrap();
+    assert_eq!(receiver.database_dirs().len(), 2);
     drop(data);
-    assert_eq!(receiver.databases(), ["db"]);
+    assert_eq!(receiver.database_dirs(), ["db"]);
 }
 
 #[tokio::test]
@@ -435,16 +446,16 @@ async fn snapshots_of_former_leaders_are_refused() {
     }
     let refused = incoming.finish(&vote(TERM - 1)).await;
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::InvalidData);
-    assert_eq!(receiver.databases(), ["db"]);
+    assert_eq!(receiver.database_dirs(), ["db"]);
 }
 
 #[tokio::test]
-async fn markers_stand_for_the_current_state() {
+async fn a_local_snapshot_is_only_the_log_position_of_the_current_state() {
     let directory = tempfile::tempdir().unwrap();
     let mut member = TestMember::open(&directory.path().join("a"));
     assert!(
         member
-            .machine
+            .state_machine
             .get_current_snapshot()
             .await
             .unwrap()
@@ -453,12 +464,12 @@ async fn markers_stand_for_the_current_state() {
     member
         .append_and_apply(vec![membership_entry(0), put_entry(1)])
         .await;
-    let mut builder = member.machine.get_snapshot_builder().await;
+    let mut builder = member.state_machine.get_snapshot_builder().await;
     member.append_and_apply(vec![put_entry(2)]).await;
     let marker = builder.build_snapshot().await.unwrap();
     assert_eq!(marker.meta.last_log_id, Some(log_id(1)));
     let now = member
-        .machine
+        .state_machine
         .get_current_snapshot()
         .await
         .unwrap()
@@ -468,7 +479,7 @@ async fn markers_stand_for_the_current_state() {
     assert_eq!(members.membership().nodes().count(), 2);
     // Installing a marker of an applied state has no effect.
     member
-        .machine
+        .state_machine
         .install_snapshot(&marker.meta, marker.snapshot)
         .await
         .unwrap();
@@ -477,7 +488,7 @@ async fn markers_stand_for_the_current_state() {
         ..now.meta
     };
     let refused = member
-        .machine
+        .state_machine
         .install_snapshot(&ahead, SnapshotData::Marker)
         .await;
     assert!(refused.is_err());

@@ -70,7 +70,7 @@ pub(crate) trait Engine: Sized + Send + Sync + 'static {
     fn open_on_same_disk(&self, path: &Path) -> Result<Self, DbError>;
 
     /// Called when the database becomes the store's.
-    fn activated(&self) {}
+    fn on_activated(&self) {}
 
     /// Sets whether the database's directory is removed when it is closed.
     fn set_removed_on_close(&self, removed: bool);

@@ -3,16 +3,16 @@
 //!
 //! Compacted history is no longer readable, so each master deletes it at its own pace.
 
-use super::state::{ChangeRow, StoredState, damaged};
+use super::state::{ChangeRow, StoredState, corruption_error};
 use super::{ColumnFamily, RowIterator, keys};
 use crate::{Revision, StoreError, codec};
 
 impl StoredState {
     /// Removes about `rows_max` rows of compacted history. Returns true if there may be more.
     pub(crate) fn collect_garbage(&self, rows_max: usize) -> Result<bool, StoreError> {
-        let _collecting = self.collecting.lock();
-        let compacted = self.compacted();
-        let collected = self.collected();
+        let _collecting = self.gc_lock.lock();
+        let compacted = self.compacted_revision();
+        let collected = self.garbage_collected_revision();
         if collected >= compacted {
             return Ok(false);
         }
@@ -25,7 +25,7 @@ impl StoredState {
         let mut last = Revision::ZERO;
         while let Some((row, value)) = rows.item() {
             let revision = keys::change_revision(row)
-                .ok_or_else(|| damaged("a change row", &"its key is too short"))?;
+                .ok_or_else(|| corruption_error("a change row", &"its key is too short"))?;
             if revision > compacted {
                 break;
             }
@@ -36,7 +36,7 @@ impl StoredState {
             last = revision;
             rows_read += 1;
             let change: ChangeRow =
-                codec::decode(value).map_err(|error| damaged("a change row", &error))?;
+                codec::decode(value).map_err(|error| corruption_error("a change row", &error))?;
             batch.delete(ColumnFamily::Undo, keys::undo(&change.key, revision));
             rows.next();
         }

@@ -10,10 +10,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::state::{AppliedState, ChangeRow, Progress, StoredState, damaged, decode_record};
+use super::state::{
+    AppliedState, ChangeRow, Progress, StoredState, corruption_error, decode_record,
+};
 use super::{ColumnFamily, DbView, PinnedDb, ReadView, RowIterator, Rows, keys};
 use crate::codec;
-use crate::observers::{History, Scan, StatePart};
+use crate::observers::{History, ScanCallback, StatePart};
 use crate::record::Record;
 use crate::{Change, ChangePage, KeyValue, Range, RangePage, Revision, StoreError};
 
@@ -21,7 +23,7 @@ impl StoredState {
     pub(crate) fn get_at(&self, key: &[u8], at: Revision) -> Result<Option<Record>, StoreError> {
         let db = self.db.pin();
         let view = self.view(&db)?;
-        view.check(at)?;
+        view.check_readable(at)?;
         view.record_at(key, at)
     }
 
@@ -34,7 +36,7 @@ impl StoredState {
         let db = self.db.pin();
         let view = self.view(&db)?;
         let revision = at.unwrap_or(view.revision);
-        view.check(revision)?;
+        view.check_readable(revision)?;
         let limit = if limit == 0 { usize::MAX } else { limit };
         let mut page = RangePage {
             kvs: Vec::new(),
@@ -46,9 +48,9 @@ impl StoredState {
             return Ok(page);
         }
         if revision == view.revision {
-            view.page_now(range, limit, &mut page)?;
+            view.read_current_page(range, limit, &mut page)?;
         } else {
-            view.page_at(range, revision, limit, &mut page)?;
+            view.read_page_at(range, revision, limit, &mut page)?;
         }
         page.more = page.remaining > 0;
         Ok(page)
@@ -70,7 +72,7 @@ impl StoredState {
             )
             .map_err(|error| StoreError::storage("reading the revision", error))?
             .transpose()
-            .map_err(|error| damaged("the applied state", &error))?
+            .map_err(|error| corruption_error("the applied state", &error))?
             .map_or_else(Progress::default, |applied| applied.progress);
         Ok(RevisionView {
             snapshot,
@@ -87,7 +89,7 @@ struct RevisionView<'a> {
 }
 
 impl RevisionView<'_> {
-    fn check(&self, at: Revision) -> Result<(), StoreError> {
+    fn check_readable(&self, at: Revision) -> Result<(), StoreError> {
         StoreError::check_readable(at, self.revision, self.compacted)
     }
 
@@ -121,7 +123,7 @@ impl RevisionView<'_> {
         self.snapshot.rows(family, end)
     }
 
-    fn page_now(
+    fn read_current_page(
         &self,
         range: &Range,
         limit: usize,
@@ -145,7 +147,7 @@ impl RevisionView<'_> {
         check_status(&rows)
     }
 
-    fn page_at(
+    fn read_page_at(
         &self,
         range: &Range,
         at: Revision,
@@ -165,8 +167,8 @@ impl RevisionView<'_> {
         loop {
             let undo_key = match undo.key() {
                 Some(row) => Some(
-                    keys::undo_key(row)
-                        .ok_or_else(|| damaged("an undo row", &"its key is malformed"))?,
+                    keys::store_key_of_undo_row(row)
+                        .ok_or_else(|| corruption_error("an undo row", &"its key is malformed"))?,
                 ),
                 None => None,
             };
@@ -220,7 +222,7 @@ impl RevisionView<'_> {
                 .record_at(&row.key, revision)?
                 .filter(|record| record.mod_revision == revision)
                 .ok_or_else(|| {
-                    damaged(
+                    corruption_error(
                         "history",
                         &format!("revision {revision} has no stored value"),
                     )
@@ -269,7 +271,7 @@ fn next_kv(rows: &mut Rows<'_>) -> Result<Option<KeyValue>, StoreError> {
 }
 
 impl History for StoredState {
-    fn scan(&self, range: &Range, scan: &mut Scan<'_>) -> Result<(), StoreError> {
+    fn scan(&self, range: &Range, scan: &mut ScanCallback<'_>) -> Result<(), StoreError> {
         let db = self.db.pin();
         let view = self.view(&db)?;
         let split_keys = view.snapshot.split_keys(ColumnFamily::Current);
@@ -314,7 +316,7 @@ impl History for StoredState {
                 compacted: view.compacted,
             });
         }
-        view.check(to)?;
+        view.check_readable(to)?;
         let mut rows = view.rows(
             ColumnFamily::Changes,
             Some(keys::change(to.next(), 0).to_vec()),
@@ -325,7 +327,7 @@ impl History for StoredState {
         let mut last = from;
         while let Some((row, value)) = rows.item() {
             let revision = keys::change_revision(row)
-                .ok_or_else(|| damaged("a change row", &"its key is too short"))?;
+                .ok_or_else(|| corruption_error("a change row", &"its key is too short"))?;
             if rows_read >= rows_max && revision > last {
                 return Ok(ChangePage {
                     changes,
@@ -335,7 +337,7 @@ impl History for StoredState {
             last = revision;
             rows_read += 1;
             let change: ChangeRow =
-                codec::decode(value).map_err(|error| damaged("a change row", &error))?;
+                codec::decode(value).map_err(|error| corruption_error("a change row", &error))?;
             if range.contains(&change.key) {
                 changes.push(Arc::new(view.change(revision, change)?));
             }

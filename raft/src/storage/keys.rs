@@ -65,7 +65,7 @@ pub(crate) fn undo(key: &[u8], revision: Revision) -> Vec<u8> {
 }
 
 /// Extracts the store key from the key of an undo row.
-pub(crate) fn undo_key(row: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn store_key_of_undo_row(row: &[u8]) -> Option<Vec<u8>> {
     let escaped = row.get(..row.len().checked_sub(8)?)?;
     let mut key = Vec::with_capacity(escaped.len());
     let mut bytes = escaped.iter();
@@ -107,14 +107,14 @@ mod tests {
 
         #[test]
         fn an_undo_row_contains_its_key(a in key(), at in any::<u64>()) {
-            prop_assert_eq!(undo_key(&undo(&a, Revision(at))), Some(a));
+            prop_assert_eq!(store_key_of_undo_row(&undo(&a, Revision(at))), Some(a));
         }
     }
 
     #[test]
     fn malformed_rows_are_refused() {
-        assert_eq!(undo_key(b"short"), None);
-        assert_eq!(undo_key(b"a\0\x02\0\0\0\0\0\0\0\0"), None);
+        assert_eq!(store_key_of_undo_row(b"short"), None);
+        assert_eq!(store_key_of_undo_row(b"a\0\x02\0\0\0\0\0\0\0\0"), None);
         assert_eq!(split_ttl(b"1234567"), None);
         assert_eq!(log_index(b"123"), None);
     }

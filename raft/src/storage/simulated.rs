@@ -31,7 +31,7 @@ pub(crate) trait SimulatedDatabase: Send + Sync + 'static {
     fn open_on_same_disk(&self, path: &Path) -> Result<Box<dyn SimulatedDatabase>, DbError>;
 
     /// Called when the database becomes the store's.
-    fn activated(&self);
+    fn on_activated(&self);
 
     /// Sets whether the database's directory is removed when it is closed.
     fn set_removed_on_close(&self, removed: bool);
@@ -100,10 +100,10 @@ impl Engine for AnyEngine {
         }
     }
 
-    fn activated(&self) {
+    fn on_activated(&self) {
         match self {
-            AnyEngine::Rocks(db) => db.activated(),
-            AnyEngine::Simulated(db) => db.activated(),
+            AnyEngine::Rocks(db) => db.on_activated(),
+            AnyEngine::Simulated(db) => db.on_activated(),
         }
     }
 

@@ -59,11 +59,11 @@ pub(crate) struct ChangeRow {
 pub(crate) struct StoredState {
     pub(crate) db: Arc<Db>,
     /// The newest compacted revision, as the last applied entry left it.
-    compacted: AtomicU64,
+    compacted_revision: AtomicU64,
     /// History is removed from the database up to this revision.
-    collected: AtomicU64,
+    garbage_collected_revision: AtomicU64,
     /// Held while history is removed, and while the database is replaced.
-    pub(super) collecting: Mutex<()>,
+    pub(super) gc_lock: Mutex<()>,
 }
 
 impl StoredState {
@@ -74,40 +74,42 @@ impl StoredState {
             })?;
         Ok(StoredState {
             db,
-            compacted: AtomicU64::new(compacted.0),
-            collected: AtomicU64::new(collected.unwrap_or_default().0),
-            collecting: Mutex::new(()),
+            compacted_revision: AtomicU64::new(compacted.0),
+            garbage_collected_revision: AtomicU64::new(collected.unwrap_or_default().0),
+            gc_lock: Mutex::new(()),
         })
     }
 
     /// Replaces the database by another one with these revisions. Only [`StoredState::collect_garbage`] may write
     /// meanwhile.
     pub(crate) fn replace(&self, other: Db, compacted: Revision, collected: Revision) {
-        let _collecting = self.collecting.lock();
-        self.set_compacted(compacted);
+        let _collecting = self.gc_lock.lock();
+        self.set_compacted_revision(compacted);
         self.set_garbage_collected_revision(collected);
         self.db.replace(other);
     }
 
-    pub(crate) fn compacted(&self) -> Revision {
-        Revision(self.compacted.load(Ordering::Acquire))
+    pub(crate) fn compacted_revision(&self) -> Revision {
+        Revision(self.compacted_revision.load(Ordering::Acquire))
     }
 
     /// Publishes a compaction. From then on its history may be removed.
-    pub(crate) fn set_compacted(&self, compacted: Revision) {
-        self.compacted.store(compacted.0, Ordering::Release);
+    pub(crate) fn set_compacted_revision(&self, compacted: Revision) {
+        self.compacted_revision
+            .store(compacted.0, Ordering::Release);
     }
 
-    pub(crate) fn collected(&self) -> Revision {
-        Revision(self.collected.load(Ordering::Acquire))
+    pub(crate) fn garbage_collected_revision(&self) -> Revision {
+        Revision(self.garbage_collected_revision.load(Ordering::Acquire))
     }
 
     pub(super) fn set_garbage_collected_revision(&self, collected: Revision) {
-        self.collected.store(collected.0, Ordering::Release);
+        self.garbage_collected_revision
+            .store(collected.0, Ordering::Release);
     }
 
     /// The current record of a key: one point lookup.
-    pub(crate) fn current(&self, key: &[u8]) -> Result<Option<Record>, StoreError> {
+    pub(crate) fn current_record(&self, key: &[u8]) -> Result<Option<Record>, StoreError> {
         self.db
             .get(ColumnFamily::Current, key, decode_record)
             .map_err(|error| StoreError::storage("reading a key", error))?
@@ -117,13 +119,13 @@ impl StoredState {
     /// The earliest end of a time to live, if any key has one.
     pub(crate) fn earliest_expiry_ms(&self) -> Result<Option<u64>, StoreError> {
         Ok(self
-            .expired(u64::MAX, 1)?
+            .expired_keys(u64::MAX, 1)?
             .first()
             .map(|(deadline, _)| *deadline))
     }
 
     /// The keys whose time to live ends at `now_ms` or before, earliest first, as `(expiry time in milliseconds, key)`.
-    pub(crate) fn expired(
+    pub(crate) fn expired_keys(
         &self,
         now_ms: u64,
         keys_max: usize,
@@ -133,8 +135,8 @@ impl StoredState {
         rows.seek_to_first();
         let mut expired = Vec::new();
         while let Some(row) = rows.key().filter(|_| expired.len() < keys_max) {
-            let (deadline_ms, key) =
-                keys::split_ttl(row).ok_or_else(|| damaged("a deadline", &"it is too short"))?;
+            let (deadline_ms, key) = keys::split_ttl(row)
+                .ok_or_else(|| corruption_error("a deadline", &"it is too short"))?;
             if deadline_ms > now_ms {
                 break;
             }
@@ -148,10 +150,10 @@ impl StoredState {
 }
 
 pub(crate) fn decode_record(bytes: &[u8]) -> Result<Record, StoreError> {
-    codec::decode(bytes).map_err(|error| damaged("a record", &error))
+    codec::decode(bytes).map_err(|error| corruption_error("a record", &error))
 }
 
-pub(super) fn damaged(what: &str, error: &dyn Display) -> StoreError {
+pub(super) fn corruption_error(what: &str, error: &dyn Display) -> StoreError {
     StoreError::storage("decoding", format!("{what} is damaged: {error}"))
 }
 
@@ -177,7 +179,7 @@ impl StateView for PendingView<'_> {
         if let Some(record) = self.pending.records.get(key) {
             return Ok(record.clone());
         }
-        let record = self.state.current(key)?;
+        let record = self.state.current_record(key)?;
         self.pending.records.insert(key.clone(), record.clone());
         Ok(record)
     }
@@ -209,7 +211,7 @@ impl PendingWrites {
         for (position, effect) in effects.into_iter().enumerate() {
             let Effect { key, old, new } = effect;
             if let Some(old) = &old {
-                self.encode(old);
+                self.encode_to_scratch(old);
                 let undo = keys::undo(&key, revision);
                 self.batch.put(ColumnFamily::Undo, undo, &self.scratch);
                 if old.expires_at_ms != 0 {
@@ -219,7 +221,7 @@ impl PendingWrites {
             }
             match &new {
                 Some(new) => {
-                    self.encode(new);
+                    self.encode_to_scratch(new);
                     self.batch.put(ColumnFamily::Current, &key, &self.scratch);
                     if new.expires_at_ms != 0 {
                         self.batch
@@ -235,7 +237,7 @@ impl PendingWrites {
                 put: new.is_some(),
             };
             let position = u32::try_from(position).expect("a transaction has few operations");
-            self.encode(&change);
+            self.encode_to_scratch(&change);
             self.batch.put(
                 ColumnFamily::Changes,
                 keys::change(revision, position),
@@ -252,7 +254,7 @@ impl PendingWrites {
         state: &StoredState,
         applied: &AppliedState,
     ) -> Result<Option<u64>, StoreError> {
-        self.encode(applied);
+        self.encode_to_scratch(applied);
         self.batch
             .put(ColumnFamily::Meta, keys::META_APPLIED, &self.scratch);
         fail::fail_point!("state-before-write");
@@ -266,7 +268,7 @@ impl PendingWrites {
         Ok(self.earliest_expiry_ms.take())
     }
 
-    fn encode(&mut self, value: &impl Serialize) {
+    fn encode_to_scratch(&mut self, value: &impl Serialize) {
         self.scratch.clear();
         codec::encode_into(&mut self.scratch, value);
     }

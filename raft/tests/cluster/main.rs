@@ -7,32 +7,35 @@ use std::time::Duration;
 
 use kontiki_raft::{Bootstrap, ClusterError, OpenError, Precondition, Role, Store, TxnOutcome};
 
-use support::{TestAuthority, TestCluster, config, put, until};
+use support::{TestAuthority, TestCluster, config, put, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_member_is_a_learner_and_a_third_makes_three_voters() {
     let mut cluster = TestCluster::new();
-    cluster.start(Bootstrap::NewCluster).await;
-    cluster.txn(0, "a", "1").await;
-    cluster.join().await;
+    cluster.start_member(Bootstrap::NewCluster).await;
+    cluster.put(0, "a", "1").await;
+    cluster.join_new_member().await;
     assert_eq!(cluster.roles(0).await, [Role::Voter, Role::Learner]);
     // The learner has the earlier writes, and serves clients.
     assert_eq!(cluster.read(1, "a").await.as_deref(), Some("1"));
-    cluster.txn(1, "b", "2").await;
+    cluster.put(1, "b", "2").await;
     assert_eq!(cluster.read(0, "b").await.as_deref(), Some("2"));
     tokio::time::sleep(Duration::from_millis(600)).await;
     assert_eq!(cluster.roles(1).await, [Role::Voter, Role::Learner]);
 
-    cluster.join().await;
+    cluster.join_new_member().await;
     cluster.wait_for_voters(3).await;
     for at in 0..3 {
         let key = format!("from-{at}");
-        cluster.txn(at, &key, "x").await;
+        cluster.put(at, &key, "x").await;
         for other in 0..3 {
             assert_eq!(cluster.read(other, &key).await.as_deref(), Some("x"));
         }
     }
-    let revisions: Vec<_> = cluster.running().map(|s| s.applied_revision()).collect();
+    let revisions: Vec<_> = cluster
+        .running_stores()
+        .map(|s| s.applied_revision())
+        .collect();
     assert_eq!(revisions[0], revisions[1]);
     assert_eq!(revisions[0], revisions[2]);
 }
@@ -40,22 +43,22 @@ async fn a_second_member_is_a_learner_and_a_third_makes_three_voters() {
 #[tokio::test(flavor = "multi_thread")]
 async fn three_members_elect_a_new_leader() {
     let mut cluster = TestCluster::with_voters(3).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.wait_for_leader().await;
     cluster.stop(leader).await;
     let other = (leader + 1) % 3;
-    cluster.txn(other, "after", "1").await;
-    let next = cluster.leader().await;
+    cluster.put(other, "after", "1").await;
+    let next = cluster.wait_for_leader().await;
     assert_ne!(next, leader);
     // The former leader comes back as a follower, and catches up.
     cluster.restart(leader).await;
     assert_eq!(cluster.read(leader, "after").await.as_deref(), Some("1"));
-    cluster.txn(leader, "again", "2").await;
+    cluster.put(leader, "again", "2").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_survives_a_stop_of_all_members() {
     let mut cluster = TestCluster::with_voters(3).await;
-    cluster.txn(1, "kept", "1").await;
+    cluster.put(1, "kept", "1").await;
     for at in 0..3 {
         cluster.stop(at).await;
     }
@@ -68,31 +71,31 @@ async fn a_cluster_survives_a_stop_of_all_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_are_reached_at_the_address_of_their_last_start() {
+async fn a_member_that_restarts_with_a_new_address_is_reached_there() {
     let mut cluster = TestCluster::new();
-    cluster.start(Bootstrap::NewCluster).await;
+    cluster.start_member(Bootstrap::NewCluster).await;
     // New members join by the addresses in the membership.
     cluster.stop(0).await;
-    cluster.relocate(0);
+    cluster.change_address(0);
     cluster.restart(0).await;
-    cluster.join().await;
-    cluster.join().await;
+    cluster.join_new_member().await;
+    cluster.join_new_member().await;
     cluster.wait_for_voters(3).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.wait_for_leader().await;
     for moved in [(leader + 1) % 3, leader] {
         cluster.stop(moved).await;
-        cluster.relocate(moved);
+        cluster.change_address(moved);
         cluster.restart(moved).await;
         let address = cluster.address(moved);
         let store = cluster.store((moved + 1) % 3);
-        until("the membership has the new address", async || {
+        wait_until("the membership has the new address", async || {
             let members = store.members().await.ok()?;
             let known = members.iter().find(|m| m.member.address == address);
             known.filter(|m| m.healthy).map(drop)
         })
         .await;
         let key = format!("moved-{moved}");
-        cluster.txn((moved + 1) % 3, &key, "1").await;
+        cluster.put((moved + 1) % 3, &key, "1").await;
         assert_eq!(cluster.read(moved, &key).await.as_deref(), Some("1"));
     }
 }
@@ -100,12 +103,12 @@ async fn members_are_reached_at_the_address_of_their_last_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_transferred_before_a_stop() {
     let cluster = TestCluster::with_voters(3).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.wait_for_leader().await;
     cluster.store(leader).transfer_leadership().await;
-    assert!(!cluster.store(leader).leadership().borrow().leads);
-    let next = cluster.leader().await;
+    assert!(!cluster.store(leader).leadership().borrow().is_leader);
+    let next = cluster.wait_for_leader().await;
     assert_ne!(next, leader);
-    cluster.txn(leader, "k", "v").await;
+    cluster.put(leader, "k", "v").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -127,7 +130,7 @@ async fn preconditions_are_checked_for_writes_at_every_member() {
 #[tokio::test(flavor = "multi_thread")]
 async fn members_can_be_removed_while_the_rest_has_a_quorum() {
     let mut cluster = TestCluster::with_voters(3).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.wait_for_leader().await;
     let id = cluster.store(leader).node_id();
     cluster
         .store((leader + 1) % 3)
@@ -139,7 +142,7 @@ async fn members_can_be_removed_while_the_rest_has_a_quorum() {
     assert_eq!(rest.iter().filter(|m| m.role == Role::Voter).count(), 1);
     // The removed member learns of its removal with its next request.
     let removed = cluster.store(leader);
-    let reason = until("the removed member refuses reads", || async {
+    let reason = wait_until("the removed member refuses reads", || async {
         removed.read_index().await.err().map(|e| e.to_string())
     })
     .await;
@@ -169,37 +172,40 @@ async fn members_can_be_removed_while_the_rest_has_a_quorum() {
         matches!(unknown, ClusterError::NotFound { .. }),
         "{unknown}"
     );
-    cluster.txn(last, "alone", "again").await;
+    cluster.put(last, "alone", "again").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_of_two_can_be_removed_and_the_learner_leads() {
     let mut cluster = TestCluster::new();
-    cluster.start(Bootstrap::NewCluster).await;
-    cluster.txn(0, "kept", "1").await;
-    cluster.join().await;
+    cluster.start_member(Bootstrap::NewCluster).await;
+    cluster.put(0, "kept", "1").await;
+    cluster.join_new_member().await;
     let id = cluster.store(0).node_id();
     cluster.store(1).remove_member(id).await.unwrap();
-    let left = cluster.store(1).members().await.unwrap();
-    assert_eq!(left.len(), 1);
-    assert_eq!((left[0].role, left[0].leader), (Role::Voter, true));
+    let remaining = cluster.store(1).members().await.unwrap();
+    assert_eq!(remaining.len(), 1);
+    assert_eq!(
+        (remaining[0].role, remaining[0].leader),
+        (Role::Voter, true)
+    );
     cluster.stop(0).await;
     assert_eq!(cluster.read(1, "kept").await.as_deref(), Some("1"));
-    cluster.txn(1, "alone", "2").await;
+    cluster.put(1, "alone", "2").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_its_disk_is_replaced_with_the_same_name_and_address() {
     let mut cluster = TestCluster::with_voters(3).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.wait_for_leader().await;
     let lost = (leader + 1) % 3;
     let old = cluster.store(lost).node_id();
     cluster.stop(lost).await;
-    cluster.wipe(lost);
+    cluster.remove_data_dir(lost);
     // The name stays in use until the old member has not responded for some time.
     cluster.rejoin(lost).await;
     assert_ne!(cluster.store(lost).node_id(), old);
-    until(
+    wait_until(
         "the replacement votes and the old member is removed",
         || async {
             let members = cluster.store(leader).members().await.ok()?;
@@ -214,7 +220,7 @@ async fn a_member_without_its_disk_is_replaced_with_the_same_name_and_address() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_another_cluster_is_not_admitted() {
     let mut cluster = TestCluster::new();
-    cluster.start(Bootstrap::NewCluster).await;
+    cluster.start_member(Bootstrap::NewCluster).await;
     let directory = tempfile::tempdir().unwrap();
     let mut other = config(&cluster.authority, directory.path(), 9);
     other.cluster = Some("another".to_owned());
@@ -228,7 +234,7 @@ async fn a_member_of_another_cluster_is_not_admitted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_used_name_is_not_admitted() {
     let mut cluster = TestCluster::new();
-    cluster.start(Bootstrap::NewCluster).await;
+    cluster.start_member(Bootstrap::NewCluster).await;
     let directory = tempfile::tempdir().unwrap();
     let mut other = config(&cluster.authority, directory.path(), 0);
     let free = config(&cluster.authority, directory.path(), 7);
@@ -243,10 +249,10 @@ async fn a_used_name_is_not_admitted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_of_another_authority_are_refused() {
     let mut cluster = TestCluster::new();
-    cluster.start(Bootstrap::NewCluster).await;
+    cluster.start_member(Bootstrap::NewCluster).await;
     let directory = tempfile::tempdir().unwrap();
-    let stranger = TestAuthority::new();
-    let mut other = config(&stranger, directory.path(), 9);
+    let other_ca = TestAuthority::new();
+    let mut other = config(&other_ca, directory.path(), 9);
     other.cluster = Some(cluster.store(0).cluster_id().to_owned());
     other.bootstrap = Bootstrap::Join(vec![cluster.address(0)]);
     let opening = kontiki_raft::RaftStore::open(other);

@@ -41,7 +41,7 @@ impl TestAuthority {
         }
     }
 
-    fn peer(&self, listen: SocketAddr) -> PeerConfig {
+    fn peer_config(&self, listen: SocketAddr) -> PeerConfig {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![PEER_SERVER_NAME.to_owned()]).unwrap();
         params.extended_key_usages = vec![
@@ -58,7 +58,7 @@ impl TestAuthority {
 }
 
 /// Pseudorandom bytes, which do not compress.
-pub fn incompressible(seed: usize, bytes: usize) -> Bytes {
+pub fn incompressible_bytes(seed: usize, bytes: usize) -> Bytes {
     let mut state = seed as u64 + 1;
     let mut value = Vec::with_capacity(bytes + 8);
     while value.len() < bytes {
@@ -80,7 +80,7 @@ pub fn config(authority: &TestAuthority, directory: &Path, number: usize) -> Sto
         name: format!("m{number}"),
         address: listen.to_string(),
     };
-    config.peers = Some(authority.peer(listen));
+    config.peers = Some(authority.peer_config(listen));
     config
 }
 
@@ -97,7 +97,7 @@ pub fn put(key: &str, value: &str) -> Txn {
 }
 
 /// Polls until there is a result.
-pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, poll: impl Fn() -> F) -> T {
+pub async fn wait_until<T, F: Future<Output = Option<T>>>(what: &str, poll: impl Fn() -> F) -> T {
     let started = Instant::now();
     loop {
         if let Some(result) = poll().await {
@@ -138,19 +138,19 @@ impl TestCluster {
     /// A cluster with this number of voters.
     pub async fn with_voters(count: usize) -> TestCluster {
         let mut cluster = TestCluster::new();
-        cluster.start(Bootstrap::NewCluster).await;
+        cluster.start_member(Bootstrap::NewCluster).await;
         for _ in 1..count {
-            cluster.join().await;
+            cluster.join_new_member().await;
         }
         cluster.wait_for_voters(count).await;
         cluster
     }
 
-    pub async fn start(&mut self, bootstrap: Bootstrap) {
-        self.start_with(bootstrap, |_| {}).await;
+    pub async fn start_member(&mut self, bootstrap: Bootstrap) {
+        self.start_member_with(bootstrap, |_| {}).await;
     }
 
-    pub async fn start_with(
+    pub async fn start_member_with(
         &mut self,
         bootstrap: Bootstrap,
         adjust: impl FnOnce(&mut StoreConfig),
@@ -170,9 +170,9 @@ impl TestCluster {
         });
     }
 
-    pub async fn join(&mut self) {
+    pub async fn join_new_member(&mut self) {
         let seeds = self.addresses();
-        self.start(Bootstrap::Join(seeds)).await;
+        self.start_member(Bootstrap::Join(seeds)).await;
     }
 
     pub fn addresses(&self) -> Vec<String> {
@@ -182,26 +182,26 @@ impl TestCluster {
             .collect()
     }
 
-    pub fn address(&self, at: usize) -> String {
-        self.members[at].config.member.address.clone()
+    pub fn address(&self, index: usize) -> String {
+        self.members[index].config.member.address.clone()
     }
 
-    pub fn data_dir(&self, at: usize) -> PathBuf {
-        self.members[at].config.data_dir.clone()
+    pub fn data_dir(&self, index: usize) -> PathBuf {
+        self.members[index].config.data_dir.clone()
     }
 
-    pub fn store(&self, at: usize) -> Arc<RaftStore> {
-        Arc::clone(self.members[at].store.as_ref().expect("the member runs"))
+    pub fn store(&self, index: usize) -> Arc<RaftStore> {
+        Arc::clone(self.members[index].store.as_ref().expect("the member runs"))
     }
 
-    pub fn running(&self) -> impl Iterator<Item = Arc<RaftStore>> {
+    pub fn running_stores(&self) -> impl Iterator<Item = Arc<RaftStore>> {
         self.members
             .iter()
             .filter_map(|member| member.store.clone())
     }
 
-    pub async fn stop(&mut self, at: usize) {
-        let store = self.members[at].store.take().expect("the member runs");
+    pub async fn stop(&mut self, index: usize) {
+        let store = self.members[index].store.take().expect("the member runs");
         store.shutdown().await;
         assert_eq!(
             Arc::strong_count(&store),
@@ -210,28 +210,28 @@ impl TestCluster {
         );
     }
 
-    pub async fn restart(&mut self, at: usize) {
-        let store = RaftStore::open(self.members[at].config.clone())
+    pub async fn restart(&mut self, index: usize) {
+        let store = RaftStore::open(self.members[index].config.clone())
             .await
             .unwrap();
-        self.members[at].store = Some(Arc::new(store));
+        self.members[index].store = Some(Arc::new(store));
     }
 
     /// Gives a stopped member another address.
-    pub fn relocate(&mut self, at: usize) {
-        let member = &mut self.members[at];
-        let moved = config(&self.authority, member.directory.path(), at);
+    pub fn change_address(&mut self, index: usize) {
+        let member = &mut self.members[index];
+        let moved = config(&self.authority, member.directory.path(), index);
         (member.config.member, member.config.peers) = (moved.member, moved.peers);
     }
 
-    pub fn wipe(&mut self, at: usize) {
-        std::fs::remove_dir_all(&self.members[at].config.data_dir).unwrap();
+    pub fn remove_data_dir(&mut self, index: usize) {
+        std::fs::remove_dir_all(&self.members[index].config.data_dir).unwrap();
     }
 
     /// Joins a new member with the name and address of an old one, and retries until it is admitted.
-    pub async fn rejoin(&mut self, at: usize) {
-        let mut config = self.members[at].config.clone();
-        let others = || self.members.iter().enumerate().filter(|(n, _)| *n != at);
+    pub async fn rejoin(&mut self, index: usize) {
+        let mut config = self.members[index].config.clone();
+        let others = || self.members.iter().enumerate().filter(|(n, _)| *n != index);
         let (_, other) = others()
             .find(|(_, member)| member.store.is_some())
             .expect("another member runs");
@@ -242,7 +242,7 @@ impl TestCluster {
                 .map(|(_, s)| s.config.member.address.clone())
                 .collect(),
         );
-        let store = until("the new member is admitted", || async {
+        let store = wait_until("the new member is admitted", || async {
             match RaftStore::open(config.clone()).await {
                 Ok(store) => Some(store),
                 Err(error) => {
@@ -252,36 +252,40 @@ impl TestCluster {
             }
         })
         .await;
-        self.members[at].config = config;
-        self.members[at].store = Some(Arc::new(store));
+        self.members[index].config = config;
+        self.members[index].store = Some(Arc::new(store));
     }
 
-    pub async fn txn(&self, at: usize, key: &str, value: &str) {
-        let outcome = self.store(at).txn(put(key, value)).await.unwrap();
+    pub async fn put(&self, index: usize, key: &str, value: &str) {
+        let outcome = self.store(index).txn(put(key, value)).await.unwrap();
         assert!(matches!(outcome, TxnOutcome::Committed { .. }));
         // A member can read the writes that it has acknowledged.
-        let read = self.store(at).get(key.as_bytes(), None).unwrap().unwrap();
+        let read = self
+            .store(index)
+            .get(key.as_bytes(), None)
+            .unwrap()
+            .unwrap();
         assert_eq!(&read.value[..], value.as_bytes());
     }
 
-    pub async fn read(&self, at: usize, key: &str) -> Option<String> {
-        let store = self.store(at);
+    pub async fn read(&self, index: usize, key: &str) -> Option<String> {
+        let store = self.store(index);
         store.read_index().await.unwrap();
         let read = store.get(key.as_bytes(), None).unwrap();
         read.map(|kv| String::from_utf8(kv.value.to_vec()).unwrap())
     }
 
     /// The roles of all members, voters first.
-    pub async fn roles(&self, at: usize) -> Vec<Role> {
-        let members = self.store(at).members().await.unwrap();
+    pub async fn roles(&self, index: usize) -> Vec<Role> {
+        let members = self.store(index).members().await.unwrap();
         let mut roles: Vec<Role> = members.iter().map(|member| member.role).collect();
         roles.sort_unstable();
         roles
     }
 
     pub async fn wait_for_voters(&self, count: usize) {
-        until("enough members vote", || async {
-            let members = self.running().next()?.members().await.ok()?;
+        wait_until("enough members vote", || async {
+            let members = self.running_stores().next()?.members().await.ok()?;
             let voters = members.iter().filter(|m| m.role == Role::Voter).count();
             (voters == count).then_some(())
         })
@@ -289,13 +293,13 @@ impl TestCluster {
     }
 
     /// The index of the leader.
-    pub async fn leader(&self) -> usize {
-        until("a member leads", || async {
+    pub async fn wait_for_leader(&self) -> usize {
+        wait_until("a member leads", || async {
             self.members.iter().position(|member| {
                 member
                     .store
                     .as_ref()
-                    .is_some_and(|store| store.leadership().borrow().leads)
+                    .is_some_and(|store| store.leadership().borrow().is_leader)
             })
         })
         .await

@@ -10,24 +10,24 @@ use std::time::Duration;
 
 use kontiki_raft::{Bootstrap, KeyValue, Member, PeerConfig, RaftStore, Range, Store, StoreConfig};
 
-use super::support::{TestCluster, config, until};
+use super::support::{TestCluster, config, wait_until};
 
 /// The environment variable with the directory of a child's settings, one file for each.
-const CHILD_SETTINGS: &str = "KONTIKI_SNAPSHOT_CRASH_SETTINGS";
+const SETTINGS_DIR_ENV: &str = "KONTIKI_SNAPSHOT_CRASH_SETTINGS";
 /// The fail point at which the child is killed.
-const POINT: &str = "KONTIKI_SNAPSHOT_CRASH_POINT";
+const FAIL_POINT_ENV: &str = "KONTIKI_SNAPSHOT_CRASH_POINT";
 /// The test that a child runs.
-const CHILD: &str = "crash::child_that_joins_until_it_is_killed";
+const CHILD_TEST_NAME: &str = "crash::child_that_joins_until_it_is_killed";
 /// How long a child may take.
-const CHILD_MAX: Duration = Duration::from_secs(120);
+const CHILD_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The body of a child process, which another test starts and kills.
 #[test]
 fn child_that_joins_until_it_is_killed() {
-    let Ok(path) = std::env::var(CHILD_SETTINGS) else {
+    let Ok(path) = std::env::var(SETTINGS_DIR_ENV) else {
         return;
     };
-    if let Ok(point) = std::env::var(POINT) {
+    if let Ok(point) = std::env::var(FAIL_POINT_ENV) {
         let (name, hit) = point.split_once(' ').unwrap();
         let hit: u64 = hit.parse().unwrap();
         super::fail_point::kill_at(name, hit);
@@ -35,18 +35,18 @@ fn child_that_joins_until_it_is_killed() {
     let config = read_settings(Path::new(&path));
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
-        let opening = tokio::time::timeout(CHILD_MAX, RaftStore::open(config));
+        let opening = tokio::time::timeout(CHILD_TIMEOUT, RaftStore::open(config));
         let store = opening.await.expect("the store opens in time").unwrap();
         let page = store.range(Range::all(), None, 0).unwrap();
         let mut out = std::io::stdout().lock();
-        writeln!(out, "\n{}", arrived(&page.kvs)).unwrap();
+        writeln!(out, "\n{}", state_digest_line(&page.kvs)).unwrap();
         drop(out);
         store.shutdown().await;
     });
 }
 
 /// The line that a child prints when its store has these key-values.
-fn arrived(kvs: &[KeyValue]) -> String {
+fn state_digest_line(kvs: &[KeyValue]) -> String {
     let mut sum = crc32fast::Hasher::new();
     for kv in kvs {
         sum.update(&kv.key);
@@ -89,13 +89,18 @@ fn read_settings(path: &Path) -> StoreConfig {
 }
 
 /// Runs a child to its end. Returns its output if it has reached the state.
-fn child(path: &Path, point: Option<&str>) -> Option<String> {
+fn run_child(path: &Path, point: Option<&str>) -> Option<String> {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command
-        .args(["--exact", CHILD, "--nocapture", "--test-threads=1"])
-        .env(CHILD_SETTINGS, path);
+        .args([
+            "--exact",
+            CHILD_TEST_NAME,
+            "--nocapture",
+            "--test-threads=1",
+        ])
+        .env(SETTINGS_DIR_ENV, path);
     if let Some(point) = point {
-        command.env(POINT, point);
+        command.env(FAIL_POINT_ENV, point);
     }
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
@@ -113,11 +118,11 @@ fn child(path: &Path, point: Option<&str>) -> Option<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_member_recovers_from_a_kill_at_every_step_of_a_snapshot() {
     let mut cluster = TestCluster::new();
-    cluster.start(Bootstrap::NewCluster).await;
+    cluster.start_member(Bootstrap::NewCluster).await;
     let store = cluster.store(0);
     super::write_until_purged(&store).await;
     let page = store.range(Range::all(), None, 0).unwrap();
-    let expected = arrived(&page.kvs);
+    let expected = state_digest_line(&page.kvs);
     for (number, point) in [
         "snapshot-begun 1",
         "snapshot-received-part 1",
@@ -139,13 +144,13 @@ async fn a_member_recovers_from_a_kill_at_every_step_of_a_snapshot() {
         write_settings(directory.path(), &config);
         let path = directory.path().to_owned();
         let arrived = tokio::task::spawn_blocking(move || {
-            assert_eq!(child(&path, Some(point)), None, "{point}");
-            child(&path, None)
+            assert_eq!(run_child(&path, Some(point)), None, "{point}");
+            run_child(&path, None)
         })
         .await
         .unwrap();
         assert_eq!(arrived.as_ref(), Some(&expected), "{point}");
-        let left = super::databases(&directory.path().join("store"));
+        let left = super::data_dir_entries(&directory.path().join("store"));
         assert_eq!(left.len(), 2, "{point}: {left:?}");
 
         // The next fail point gets a new member.
@@ -154,7 +159,7 @@ async fn a_member_recovers_from_a_kill_at_every_step_of_a_snapshot() {
             .iter()
             .find(|one| one.member.name == config.member.name);
         let id = old_member.unwrap().id;
-        until("the member is removed", || async {
+        wait_until("the member is removed", || async {
             store.remove_member(id).await.ok()
         })
         .await;

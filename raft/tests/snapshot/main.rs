@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_raft::{Bootstrap, Op, RaftStore, Range, Revision, Store, Txn, TxnOutcome};
 
-use support::{TestCluster, incompressible, until};
+use support::{TestCluster, incompressible_bytes, wait_until};
 
 const VALUE_BYTES: usize = 512 * 1024;
 /// The size at which the log of a sole member is purged.
@@ -49,7 +49,7 @@ fn key(n: usize) -> Bytes {
 async fn write_until_purged(store: &RaftStore) -> usize {
     let writes = 2 * LOG_BYTES_SINGLE_MEMBER_MAX as usize / VALUE_BYTES;
     write(store, 0..writes).await;
-    until("the log is purged", || async {
+    wait_until("the log is purged", || async {
         (store.metrics().log_entries < writes as u64).then_some(())
     })
     .await;
@@ -57,7 +57,7 @@ async fn write_until_purged(store: &RaftStore) -> usize {
 }
 
 /// The files in a data directory, without the file that identifies it as one.
-fn databases(data_dir: &Path) -> Vec<String> {
+fn data_dir_entries(data_dir: &Path) -> Vec<String> {
     std::fs::read_dir(data_dir)
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
@@ -69,7 +69,7 @@ fn databases(data_dir: &Path) -> Vec<String> {
 async fn assert_same(one: &RaftStore, other: &RaftStore, from: Revision) {
     one.read_index().await.unwrap();
     let upto = one.applied_revision();
-    until("the other member has caught up", || async {
+    wait_until("the other member has caught up", || async {
         (other.applied_revision() >= upto).then_some(())
     })
     .await;
@@ -88,15 +88,15 @@ async fn assert_same(one: &RaftStore, other: &RaftStore, from: Revision) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_member_receives_a_snapshot_if_the_log_is_purged() {
     let mut cluster = TestCluster::new();
-    cluster.start(Bootstrap::NewCluster).await;
+    cluster.start_member(Bootstrap::NewCluster).await;
     let writes = write_until_purged(&cluster.store(0)).await;
-    cluster.join().await;
+    cluster.join_new_member().await;
     let (one, two) = (cluster.store(0), cluster.store(1));
     assert_same(&one, &two, Revision(1)).await;
-    let names = databases(&cluster.data_dir(1));
+    let names = data_dir_entries(&cluster.data_dir(1));
     assert_eq!(names.len(), 2, "{names:?}");
     assert!(names.contains(&"ACTIVE".to_owned()), "{names:?}");
-    assert_eq!(databases(&cluster.data_dir(0)), ["db"]);
+    assert_eq!(data_dir_entries(&cluster.data_dir(0)), ["db"]);
 
     // From here on the member catches up from the log, also after a restart.
     write(&two, writes..writes + 5).await;
@@ -106,13 +106,13 @@ async fn a_new_member_receives_a_snapshot_if_the_log_is_purged() {
     write(&one, writes + 5..writes + 10).await;
     cluster.restart(1).await;
     assert_same(&one, &cluster.store(1), Revision(1)).await;
-    assert_eq!(databases(&cluster.data_dir(1)).len(), 2);
+    assert_eq!(data_dir_entries(&cluster.data_dir(1)).len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_is_received_during_writes() {
     let mut cluster = TestCluster::new();
-    cluster.start(Bootstrap::NewCluster).await;
+    cluster.start_member(Bootstrap::NewCluster).await;
     let writes = write_until_purged(&cluster.store(0)).await;
     let stop = tokio_util::sync::CancellationToken::new();
     let writer = tokio::spawn({
@@ -126,7 +126,7 @@ async fn a_snapshot_is_received_during_writes() {
             n - writes
         }
     });
-    cluster.join().await;
+    cluster.join_new_member().await;
     stop.cancel();
     assert!(writer.await.unwrap() > 0);
     assert_same(&cluster.store(0), &cluster.store(1), Revision(1)).await;
@@ -135,38 +135,40 @@ async fn a_snapshot_is_received_during_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn members_catch_up_by_the_log_after_short_outages_and_by_snapshot_after_long_ones() {
     let mut cluster = TestCluster::with_voters(3).await;
-    let leader = cluster.leader().await;
+    let leader = cluster.wait_for_leader().await;
     let stopped = (leader + 1) % 3;
-    let own = databases(&cluster.data_dir(stopped));
+    let entries_before = data_dir_entries(&cluster.data_dir(stopped));
     let store = cluster.store(leader);
 
     cluster.stop(stopped).await;
-    let some = LOG_BYTES_MAX as usize / VALUE_BYTES / 4;
-    write(&store, 0..some).await;
+    let few_writes = LOG_BYTES_MAX as usize / VALUE_BYTES / 4;
+    write(&store, 0..few_writes).await;
     cluster.restart(stopped).await;
     assert_same(&store, &cluster.store(stopped), Revision(1)).await;
     assert_eq!(
-        databases(&cluster.data_dir(stopped)),
-        own,
+        data_dir_entries(&cluster.data_dir(stopped)),
+        entries_before,
         "the member keeps its database"
     );
 
     cluster.stop(stopped).await;
-    let many = 2 * LOG_BYTES_MAX as usize / VALUE_BYTES;
-    write(&store, some..some + many).await;
+    let many_writes = 2 * LOG_BYTES_MAX as usize / VALUE_BYTES;
+    write(&store, few_writes..few_writes + many_writes).await;
     // A member's log has at most the size limit, plus the entries since its size was last checked.
     let entries_max = (LOG_BYTES_MAX as usize + 16 * 1024 * 1024) / VALUE_BYTES;
-    until("the logs are purged", || async {
-        let entries = cluster.running().map(|store| store.metrics().log_entries);
+    wait_until("the logs are purged", || async {
+        let entries = cluster
+            .running_stores()
+            .map(|store| store.metrics().log_entries);
         (entries.max()? < entries_max as u64).then_some(())
     })
     .await;
     cluster.restart(stopped).await;
     assert_same(&store, &cluster.store(stopped), Revision(1)).await;
-    assert_ne!(databases(&cluster.data_dir(stopped)), own);
+    assert_ne!(data_dir_entries(&cluster.data_dir(stopped)), entries_before);
     // Each member has everything, and can lead.
     cluster.store(leader).transfer_leadership().await;
-    let next = cluster.leader().await;
+    let next = cluster.wait_for_leader().await;
     write(&cluster.store(next), 0..3).await;
     for at in 0..3 {
         assert_same(&cluster.store(next), &cluster.store(at), Revision(1)).await;
@@ -177,7 +179,7 @@ async fn members_catch_up_by_the_log_after_short_outages_and_by_snapshot_after_l
 async fn continuous_writes_need_bounded_memory_and_disk() {
     let mut cluster = TestCluster::new();
     cluster
-        .start_with(Bootstrap::NewCluster, |config| {
+        .start_member_with(Bootstrap::NewCluster, |config| {
             config.history_revisions_max = 100;
         })
         .await;
@@ -195,7 +197,7 @@ async fn continuous_writes_need_bounded_memory_and_disk() {
                 } else {
                     format!("k{}", n % 10).into()
                 },
-                value: incompressible(n, VALUE_BYTES),
+                value: incompressible_bytes(n, VALUE_BYTES),
                 ttl,
             }],
         };
@@ -207,7 +209,7 @@ async fn continuous_writes_need_bounded_memory_and_disk() {
         most_entries < bound as u64,
         "{most_entries} entries in the log"
     );
-    until("expired keys are deleted", || async {
+    wait_until("expired keys are deleted", || async {
         let left = store.range(Range::prefix("lease/"), None, 0).unwrap();
         left.kvs.is_empty().then_some(())
     })
@@ -217,7 +219,7 @@ async fn continuous_writes_need_bounded_memory_and_disk() {
     // 300 MB were written, most of them twice: to the log and as history. The disk may have ten keys and a hundred
     // revisions (55 MB), the log (32 MB), the write-ahead log of RocksDB (32 MB), and unmerged files of the three
     // column families with values (120 MB).
-    until("disk space is reclaimed", || async {
+    wait_until("disk space is reclaimed", || async {
         (disk_bytes(&cluster.data_dir(0)) < 256 * 1024 * 1024).then_some(())
     })
     .await;

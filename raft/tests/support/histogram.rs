@@ -6,7 +6,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
 /// The number of observations and their sum.
-pub(crate) fn totals(histogram: &Histogram) -> (u64, f64) {
+pub(crate) fn count_and_sum(histogram: &Histogram) -> (u64, f64) {
     let mut registry = Registry::default();
     registry.register("h", "", histogram.clone());
     let mut text = String::new();

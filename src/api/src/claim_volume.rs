@@ -20,7 +20,7 @@ struct ClaimSource {
 
 impl ClaimVolume {
     /// The name of the claim, if the volume uses one. The claim of an ephemeral volume is named after its pod.
-    pub fn claim(&self, pod: &str) -> Option<String> {
+    pub fn claim_name(&self, pod: &str) -> Option<String> {
         match (&self.persistent_volume_claim, &self.ephemeral) {
             (Some(claim), _) => Some(claim.claim_name.clone()),
             (None, Some(_)) => Some(format!("{pod}-{}", self.name)),

@@ -58,10 +58,10 @@ const YEARS_AHEAD_MAX: i16 = 5;
 
 /// A cron schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Schedule(Form);
+pub struct Schedule(ScheduleForm);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Form {
+enum ScheduleForm {
     /// `@every`: a fixed interval after the previous run.
     Every(Duration),
     /// The values of each field.
@@ -78,7 +78,7 @@ struct Values {
 }
 
 impl Values {
-    fn has(self, value: i8) -> bool {
+    fn contains(self, value: i8) -> bool {
         u32::try_from(value).is_ok_and(|v| self.bits >> v & 1 == 1)
     }
 }
@@ -92,13 +92,13 @@ impl Schedule {
         let mut text = schedule;
         if schedule.starts_with('@') {
             if let Some(interval) = schedule.strip_prefix(EVERY) {
-                let interval = go_duration(interval).ok_or_else(|| {
+                let interval = parse_go_duration(interval).ok_or_else(|| {
                     format!(
                         "failed to parse duration {schedule}: time: invalid duration {interval:?}"
                     )
                 })?;
                 let seconds = Duration::from_secs(interval.as_secs().max(1));
-                return Ok(Schedule(Form::Every(seconds)));
+                return Ok(Schedule(ScheduleForm::Every(seconds)));
             }
             let known = DESCRIPTORS.iter().find(|(name, _)| *name == schedule);
             (_, text) = *known.ok_or_else(|| format!("unrecognized descriptor: {schedule}"))?;
@@ -114,29 +114,29 @@ impl Schedule {
         let mut values = [Values::default(); 5];
         for ((values, text), field) in values.iter_mut().zip(fields).zip(&FIELDS) {
             for part in text.split(',') {
-                let range = range(part, field)?;
+                let range = parse_range(part, field)?;
                 values.bits |= range.bits;
                 values.is_star |= range.is_star;
             }
         }
-        Ok(Schedule(Form::Fields(values)))
+        Ok(Schedule(ScheduleForm::Fields(values)))
     }
 
     /// Returns the first scheduled time after `after` in a time zone, or `None` for dates that do not exist, such as 31 February.
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let fields = match &self.0 {
-            Form::Every(interval) => {
+            ScheduleForm::Every(interval) => {
                 let after = Timestamp::from_second(after.as_second()).ok()?;
                 return after
                     .checked_add(SignedDuration::try_from(*interval).ok()?)
                     .ok();
             }
-            Form::Fields(fields) => fields,
+            ScheduleForm::Fields(fields) => fields,
         };
         let [minutes, hours, days, months, weekdays] = *fields;
         let matches_day = |time: &Zoned| {
             let weekday = time.weekday().to_sunday_zero_offset();
-            let (day, weekday) = (days.has(time.day()), weekdays.has(weekday));
+            let (day, weekday) = (days.contains(time.day()), weekdays.contains(weekday));
             if days.is_star || weekdays.is_star {
                 day && weekday
             } else {
@@ -149,16 +149,16 @@ impl Schedule {
             .to_zoned(zone.clone());
         let last_year = time.year().saturating_add(YEARS_AHEAD_MAX);
         while time.year() <= last_year {
-            time = if !months.has(time.month()) {
+            time = if !months.contains(time.month()) {
                 let next = time.first_of_month().ok()?.checked_add(1.month()).ok()?;
                 next.start_of_day().ok()?
             } else if !matches_day(&time) {
                 time.tomorrow().ok()?.start_of_day().ok()?
-            } else if !hours.has(time.hour()) {
+            } else if !hours.contains(time.hour()) {
                 // Advances by elapsed time, so that hours skipped or repeated by daylight saving time are handled as in upstream.
                 time.checked_add(i64::from(60 - time.minute()).minutes())
                     .ok()?
-            } else if !minutes.has(time.minute()) {
+            } else if !minutes.contains(time.minute()) {
                 time.checked_add(1.minute()).ok()?
             } else {
                 return Some(time.timestamp());
@@ -169,7 +169,7 @@ impl Schedule {
 }
 
 /// A Go duration such as `1h30m`.
-fn go_duration(text: &str) -> Option<Duration> {
+fn parse_go_duration(text: &str) -> Option<Duration> {
     let mut total = 0.0;
     let mut rest = text;
     while !rest.is_empty() {
@@ -199,7 +199,7 @@ fn go_duration(text: &str) -> Option<Duration> {
 }
 
 /// One of `*`, `n`, `n-m`, each with an optional `/step`.
-fn range(part: &str, field: &Field) -> Result<Values, String> {
+fn parse_range(part: &str, field: &Field) -> Result<Values, String> {
     let Field { min, max, names } = *field;
     let number = |s: &str| {
         let named = names

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_condition_follows_the_number() {
+    fn the_condition_follows_disruptions_allowed() {
         let at = |s| Timestamp::from_second(s).expect("in range");
         let mut status = json!({"disruptionsAllowed": 2, "observedGeneration": 3, "conditions": [{"type": "x"}]});
         set_condition(&mut status, None, at(0));

@@ -126,7 +126,7 @@ impl Error {
         Error {
             kind,
             field: path.0.clone(),
-            value: value.map(show),
+            value: value.map(format_value),
             detail: detail.into(),
         }
     }
@@ -222,7 +222,7 @@ impl fmt::Display for Error {
 }
 
 /// Upstream prints strings quoted, numbers bare and everything else as JSON.
-fn show(value: &Value) -> String {
+fn format_value(value: &Value) -> String {
     match value {
         Value::Null => "null".into(),
         Value::String(s) => format!("{s:?}"),

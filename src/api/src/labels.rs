@@ -150,7 +150,7 @@ impl Selector {
         let tokens = lex(text);
         let mut parser = Parser {
             tokens: &tokens,
-            at: 0,
+            position: 0,
         };
         let mut requirements = Vec::new();
         loop {
@@ -279,17 +279,20 @@ fn lex(text: &str) -> Vec<Token> {
 
 struct Parser<'a> {
     tokens: &'a [Token],
-    at: usize,
+    position: usize,
 }
 
 impl Parser<'_> {
     fn peek(&self) -> Token {
-        self.tokens.get(self.at).cloned().unwrap_or(Token::End)
+        self.tokens
+            .get(self.position)
+            .cloned()
+            .unwrap_or(Token::End)
     }
 
     fn next(&mut self) -> Token {
         let t = self.peek();
-        self.at += 1;
+        self.position += 1;
         t
     }
 
@@ -299,7 +302,7 @@ impl Parser<'_> {
             self.next();
         }
         let Token::Word(key) = self.next() else {
-            self.at -= 1;
+            self.position -= 1;
             return Err(format!("found '{}', expected: identifier", self.peek()));
         };
         if let Some(e) = names::qualified_name(&key).first() {
@@ -361,7 +364,7 @@ impl Parser<'_> {
 
     fn list(&mut self) -> Result<Vec<String>, String> {
         if self.next() != Token::Open {
-            self.at -= 1;
+            self.position -= 1;
             return Err(format!("found '{}' expected: '('", self.peek()));
         }
         let mut values = Vec::new();

@@ -11,7 +11,7 @@ pub mod claim_volume;
 pub mod cron;
 pub mod disruption;
 pub mod field;
-pub mod fields;
+pub mod field_selector;
 pub mod interned;
 pub mod labels;
 pub mod local_volumes;

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 /// The provisioner of StorageClasses whose volumes are directories on the disk of a node, and the driver of their VolumeSnapshotClasses.
 pub const PROVISIONER: &str = "kontiki.dev/local";
 /// The name of the built-in StorageClass and VolumeSnapshotClass. Each is the default only while there is no other default.
-pub const CLASS: &str = "local";
+pub const CLASS_NAME: &str = "local";
 /// The annotation of a Node with the directory of its volumes. The kubelet writes it.
-pub const DIRECTORY: &str = "kontiki.dev/local-volumes";
+pub const DIRECTORY_ANNOTATION: &str = "kontiki.dev/local-volumes";
 /// The annotation of a Node with the names of deleted volumes and snapshots, separated by commas. The controllers write it.
 pub const DISCARD_REQUESTS: &str = "kontiki.dev/discard-local-volumes";
 /// The annotation of a Node with the names from [`DISCARD_REQUESTS`] whose directories have been removed. The kubelet writes it.
@@ -30,7 +30,7 @@ pub const SOURCE_NODE: &str = "kontiki.dev/source-node";
 /// The finalizer of a volume that has, or may have, a directory.
 pub const FINALIZER: &str = "kontiki.dev/local-volume";
 /// The prefix of the names of provisioned volumes.
-pub const NAME_PREFIX: &str = "pvc-";
+pub const VOLUME_NAME_PREFIX: &str = "pvc-";
 /// The prefix of the names of the directories of snapshots.
 pub const SNAPSHOT_PREFIX: &str = "snapshot-";
 /// The API group of VolumeSnapshots.
@@ -58,19 +58,19 @@ pub enum CopyResult {
 }
 
 /// The names in [`DISCARD_REQUESTS`] or [`DISCARD_RESULTS`].
-pub fn names(annotation: Option<&String>) -> impl Iterator<Item = &str> {
+pub fn parse_names(annotation: Option<&String>) -> impl Iterator<Item = &str> {
     let names = annotation.into_iter().flat_map(|list| list.split(','));
     names.filter(|name| !name.is_empty())
 }
 
 /// The entries of [`COPY_REQUESTS`] or [`COPY_RESULTS`] by the name of the new directory; none if the annotation is malformed.
-pub fn entries<T: DeserializeOwned>(annotation: Option<&String>) -> BTreeMap<String, T> {
+pub fn parse_entries<T: DeserializeOwned>(annotation: Option<&String>) -> BTreeMap<String, T> {
     let parsed = annotation.and_then(|text| serde_json::from_str(text).ok());
     parsed.unwrap_or_default()
 }
 
 /// The value of [`COPY_REQUESTS`] or [`COPY_RESULTS`]; `None` without entries.
-pub fn annotation<T: Serialize>(entries: &BTreeMap<String, T>) -> Option<String> {
+pub fn encode_entries<T: Serialize>(entries: &BTreeMap<String, T>) -> Option<String> {
     let text = serde_json::to_string(entries).ok();
     text.filter(|_| !entries.is_empty())
 }
@@ -78,7 +78,7 @@ pub fn annotation<T: Serialize>(entries: &BTreeMap<String, T>) -> Option<String>
 /// Whether this is the name of the directory of a volume or snapshot. Kubelets touch no others.
 pub fn is_directory_name(name: &str) -> bool {
     const BYTES_MAX: usize = 128;
-    (name.starts_with(NAME_PREFIX) || name.starts_with(SNAPSHOT_PREFIX))
+    (name.starts_with(VOLUME_NAME_PREFIX) || name.starts_with(SNAPSHOT_PREFIX))
         && name.len() <= BYTES_MAX
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }

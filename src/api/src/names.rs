@@ -46,7 +46,7 @@ pub fn regex_error(message: &str, pattern: &str, examples: &[&str]) -> String {
 }
 
 /// Whether the text has the syntax of a DNS-1123 label or, with `allows_dots`, of a subdomain. The length is not checked.
-fn is_plain(s: &str, allows_dots: bool) -> bool {
+fn has_dns1123_syntax(s: &str, allows_dots: bool) -> bool {
     // Most names are checked without a regex, which takes a thousand times longer.
     let bytes = s.as_bytes();
     let alnum = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit();
@@ -68,7 +68,7 @@ pub fn dns1123_label(s: &str) -> Vec<String> {
     if s.len() > DNS_LABEL_BYTES_MAX {
         errors.push(too_long(DNS_LABEL_BYTES_MAX));
     }
-    if !is_plain(s, false) && !LABEL.is_match(s) {
+    if !has_dns1123_syntax(s, false) && !LABEL.is_match(s) {
         errors.push(if SUBDOMAIN.is_match(s) {
             "must not contain dots".into()
         } else {
@@ -89,7 +89,7 @@ pub fn dns1123_subdomain(s: &str) -> Vec<String> {
     if s.len() > DNS_SUBDOMAIN_BYTES_MAX {
         errors.push(too_long(DNS_SUBDOMAIN_BYTES_MAX));
     }
-    if !is_plain(s, true) && !SUBDOMAIN.is_match(s) {
+    if !has_dns1123_syntax(s, true) && !SUBDOMAIN.is_match(s) {
         errors.push(regex_error(
             "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must \
              start and end with an alphanumeric character",
@@ -151,7 +151,7 @@ pub fn qualified_name(s: &str) -> Vec<String> {
     } else if name.len() > DNS_LABEL_BYTES_MAX {
         errors.push(format!("name part {}", too_long(DNS_LABEL_BYTES_MAX)));
     }
-    if !is_plain(name, true) && !QUALIFIED.is_match(name) {
+    if !has_dns1123_syntax(name, true) && !QUALIFIED.is_match(name) {
         errors.push(regex_error(
             &format!("name part {message}"),
             pattern,
@@ -167,7 +167,7 @@ pub fn label_value(s: &str) -> Vec<String> {
     if s.len() > DNS_LABEL_BYTES_MAX {
         errors.push(too_long(DNS_LABEL_BYTES_MAX));
     }
-    if !is_plain(s, false) && !LABEL_VALUE.is_match(s) {
+    if !has_dns1123_syntax(s, false) && !LABEL_VALUE.is_match(s) {
         errors.push(regex_error(
             "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must \
              start and end with an alphanumeric character",
@@ -223,8 +223,8 @@ mod tests {
             "a", "a-b", "-a", "a-", "a.b", "a..b", "a.-b", "a-.b", "", "A", "a_b", ".a", "a.", "1",
             "a--b",
         ] {
-            assert_eq!(is_plain(s, true), SUBDOMAIN.is_match(s), "{s:?}");
-            assert_eq!(is_plain(s, false), LABEL.is_match(s), "{s:?}");
+            assert_eq!(has_dns1123_syntax(s, true), SUBDOMAIN.is_match(s), "{s:?}");
+            assert_eq!(has_dns1123_syntax(s, false), LABEL.is_match(s), "{s:?}");
         }
     }
 

@@ -3,13 +3,13 @@
 //! As in upstream, labels of the domains of Kubernetes are reserved for administrators, except for those that describe the machine.
 
 /// Labels of this domain isolate workloads, and can never be set by kubelets.
-const RESTRICTED: &str = "node-restriction.kubernetes.io";
+const RESTRICTED_DOMAIN: &str = "node-restriction.kubernetes.io";
 /// The domains of Kubernetes.
-const KUBERNETES: [&str; 2] = ["kubernetes.io", "k8s.io"];
+const KUBERNETES_DOMAINS: [&str; 2] = ["kubernetes.io", "k8s.io"];
 /// Subdomains whose labels kubelets may set.
 const KUBELET_SUBDOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 /// Labels that describe the machine.
-const MACHINE: [&str; 12] = [
+const MACHINE_LABELS: [&str; 12] = [
     "beta.kubernetes.io/arch",
     "beta.kubernetes.io/instance-type",
     "beta.kubernetes.io/os",
@@ -32,11 +32,11 @@ pub fn kubelet_may_set(label: &str) -> bool {
             .strip_suffix(parent)
             .is_some_and(|sub| sub.is_empty() || sub.ends_with('.'))
     };
-    if is_in(RESTRICTED) {
+    if is_in(RESTRICTED_DOMAIN) {
         return false;
     }
-    !KUBERNETES.iter().any(|d| is_in(d))
-        || MACHINE.contains(&label)
+    !KUBERNETES_DOMAINS.iter().any(|d| is_in(d))
+        || MACHINE_LABELS.contains(&label)
         || KUBELET_SUBDOMAINS.iter().any(|d| is_in(d))
 }
 

@@ -60,15 +60,15 @@ impl NodeSelectorTerm {
     pub fn matches(&self, node: &ObjectMeta) -> bool {
         let is_empty = self.match_expressions.is_empty() && self.match_fields.is_empty();
         let label =
-            |r: &NodeSelectorRequirement| r.holds(node.labels.get(&r.key).map(String::as_str));
+            |r: &NodeSelectorRequirement| r.matches(node.labels.get(&r.key).map(String::as_str));
         let field =
-            |r: &NodeSelectorRequirement| r.key == "metadata.name" && r.holds(Some(&node.name));
+            |r: &NodeSelectorRequirement| r.key == "metadata.name" && r.matches(Some(&node.name));
         !is_empty && self.match_expressions.iter().all(label) && self.match_fields.iter().all(field)
     }
 }
 
 impl NodeSelectorRequirement {
-    fn holds(&self, value: Option<&str>) -> bool {
+    fn matches(&self, value: Option<&str>) -> bool {
         let is_listed = value.is_some_and(|v| self.values.iter().any(|x| x == v));
         let compare = || {
             let bound = self.values.first()?.parse::<i64>().ok()?;

@@ -34,16 +34,16 @@ pub fn map_mut<'a>(value: &'a mut Value, path: &[&str]) -> &'a mut Map<String, V
     let mut current = value;
     for key in path {
         // Avoids `entry`, which would allocate the key even if it exists.
-        let fields = object_of(current);
+        let fields = ensure_object(current);
         if !fields.contains_key(*key) {
             fields.insert((*key).to_owned(), Value::Object(Map::new()));
         }
         current = fields.get_mut(*key).expect("it exists now");
     }
-    object_of(current)
+    ensure_object(current)
 }
 
-fn object_of(value: &mut Value) -> &mut Map<String, Value> {
+fn ensure_object(value: &mut Value) -> &mut Map<String, Value> {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }

@@ -22,14 +22,14 @@ const POSIX_CLASSES: [&str; 14] = [
 /// Go's message for an expression that is not valid.
 pub fn translate(expression: &str) -> Result<String, String> {
     let mut translation = Translation {
-        whole: expression,
+        expression,
         rest: expression,
         out: String::with_capacity(expression.len() + 8),
         groups: vec![Group::default()],
         last_repeat: None,
     };
     while !translation.rest.is_empty() {
-        translation.next()?;
+        translation.translate_token()?;
     }
     if translation.groups.len() > 1 {
         return Err(error("missing closing )", expression));
@@ -52,12 +52,12 @@ struct Size {
 struct Group {
     total: Size,
     /// The size of the last operand, to which a repetition operator would apply.
-    last: Option<Size>,
+    last_operand: Option<Size>,
 }
 
 impl Group {
-    fn close_last(&mut self) {
-        if let Some(last) = self.last.take() {
+    fn finish_operand(&mut self) {
+        if let Some(last) = self.last_operand.take() {
             self.total.units = self.total.units.saturating_add(last.units);
             self.total.repeats = self.total.repeats.max(last.repeats);
         }
@@ -65,7 +65,7 @@ impl Group {
 }
 
 struct Translation<'a> {
-    whole: &'a str,
+    expression: &'a str,
     rest: &'a str,
     out: String,
     /// The open groups; the first is the expression itself.
@@ -75,15 +75,17 @@ struct Translation<'a> {
 }
 
 impl<'a> Translation<'a> {
-    fn next(&mut self) -> Result<(), String> {
+    fn translate_token(&mut self) -> Result<(), String> {
         let token_start = self.rest;
         let repeat = self.last_repeat.take();
-        let Some(c) = self.take() else { return Ok(()) };
+        let Some(c) = self.next_char() else {
+            return Ok(());
+        };
         match c {
-            '(' => return self.open(token_start),
-            ')' => return self.close(),
+            '(' => return self.open_group(token_start),
+            ')' => return self.close_group(),
             '|' => {
-                self.group().close_last();
+                self.current_group().finish_operand();
                 self.out.push('|');
                 return Ok(());
             }
@@ -92,12 +94,15 @@ impl<'a> Translation<'a> {
                 return self.repeat(token_start, repeat, usize::from(c != '?'));
             }
             '{' => {
-                if let Some((min, max)) = self.counts() {
+                if let Some((min, max)) = self.parse_repeat_counts() {
                     let count_max = max.unwrap_or(min);
                     if min > REPEAT_MAX || count_max > REPEAT_MAX || min > count_max {
-                        return Err(error("invalid repeat count", self.since(token_start)));
+                        return Err(error(
+                            "invalid repeat count",
+                            self.consumed_since(token_start),
+                        ));
                     }
-                    self.out.push_str(self.since(token_start));
+                    self.out.push_str(self.consumed_since(token_start));
                     return self.repeat(token_start, repeat, count_max);
                 }
                 self.push_literal('{');
@@ -110,25 +115,25 @@ impl<'a> Translation<'a> {
         self.push_size(1)
     }
 
-    fn group(&mut self) -> &mut Group {
+    fn current_group(&mut self) -> &mut Group {
         let last = self.groups.last_mut();
         last.expect("the group of the expression itself is never closed")
     }
 
-    fn take(&mut self) -> Option<char> {
+    fn next_char(&mut self) -> Option<char> {
         let c = self.rest.chars().next()?;
         self.rest = &self.rest[c.len_utf8()..];
         Some(c)
     }
 
-    fn take_if(&mut self, start: &str) -> bool {
+    fn consume_prefix(&mut self, start: &str) -> bool {
         let rest = self.rest.strip_prefix(start);
         self.rest = rest.unwrap_or(self.rest);
         rest.is_some()
     }
 
     /// Returns the input consumed since the remaining input was `token_start`.
-    fn since(&self, token_start: &'a str) -> &'a str {
+    fn consumed_since(&self, token_start: &'a str) -> &'a str {
         &token_start[..token_start.len() - self.rest.len()]
     }
 
@@ -142,39 +147,42 @@ impl<'a> Translation<'a> {
 
     fn push_size(&mut self, units: usize) -> Result<(), String> {
         self.check_size(units)?;
-        let group = self.group();
-        group.close_last();
-        group.last = Some(Size { units, repeats: 1 });
+        let group = self.current_group();
+        group.finish_operand();
+        group.last_operand = Some(Size { units, repeats: 1 });
         Ok(())
     }
 
     fn check_size(&mut self, more: usize) -> Result<(), String> {
-        if self.group().total.units.saturating_add(more) > SIZE_MAX {
-            return Err(error("expression too large", self.whole));
+        if self.current_group().total.units.saturating_add(more) > SIZE_MAX {
+            return Err(error("expression too large", self.expression));
         }
         Ok(())
     }
 
-    fn open(&mut self, token_start: &'a str) -> Result<(), String> {
+    fn open_group(&mut self, token_start: &'a str) -> Result<(), String> {
         if self.groups.len() > DEPTH_MAX {
-            return Err(error("expression nests too deeply", self.whole));
+            return Err(error("expression nests too deeply", self.expression));
         }
-        if !self.take_if("?") {
+        if !self.consume_prefix("?") {
             self.out.push('(');
-        } else if self.take_if("P<") || self.take_if("<") {
+        } else if self.consume_prefix("P<") || self.consume_prefix("<") {
             let Some((name, rest)) = self.rest.split_once('>') else {
                 return Err(error("invalid named capture", token_start));
             };
             self.rest = rest;
             let valid = |c: char| c.is_ascii_alphanumeric() || c == '_';
             if name.is_empty() || !name.chars().all(valid) {
-                return Err(error("invalid named capture", self.since(token_start)));
+                return Err(error(
+                    "invalid named capture",
+                    self.consumed_since(token_start),
+                ));
             }
             self.out.push('(');
         } else {
             let mut flags = String::new();
             loop {
-                match self.take() {
+                match self.next_char() {
                     Some(c @ ('i' | 'm' | 's' | 'U')) => flags.push(c),
                     Some('-') if !flags.contains('-') => flags.push('-'),
                     Some(c @ (':' | ')')) if !flags.ends_with('-') => {
@@ -187,29 +195,29 @@ impl<'a> Translation<'a> {
                         }
                         break;
                     }
-                    None => return Err(error("missing closing )", self.whole)),
+                    None => return Err(error("missing closing )", self.expression)),
                     Some(_) => {
                         let why = "invalid or unsupported Perl syntax";
-                        return Err(error(why, self.since(token_start)));
+                        return Err(error(why, self.consumed_since(token_start)));
                     }
                 }
             }
         }
-        self.group().close_last();
+        self.current_group().finish_operand();
         self.groups.push(Group::default());
         Ok(())
     }
 
-    fn close(&mut self) -> Result<(), String> {
+    fn close_group(&mut self) -> Result<(), String> {
         self.out.push(')');
         if self.groups.len() == 1 {
-            return Err(error("unexpected )", self.whole));
+            return Err(error("unexpected )", self.expression));
         }
         let mut closed = self.groups.pop().unwrap_or_default();
-        closed.close_last();
+        closed.finish_operand();
         let size = closed.total;
         self.check_size(size.units)?;
-        self.group().last = Some(size);
+        self.current_group().last_operand = Some(size);
         Ok(())
     }
 
@@ -220,15 +228,15 @@ impl<'a> Translation<'a> {
         previous: Option<&'a str>,
         count_max: usize,
     ) -> Result<(), String> {
-        if self.take_if("?") {
+        if self.consume_prefix("?") {
             self.out.push('?');
         }
-        let operator = self.since(token_start);
+        let operator = self.consumed_since(token_start);
         if let Some(previous) = previous {
-            let both = self.since(previous);
+            let both = self.consumed_since(previous);
             return Err(error("invalid nested repetition operator", both));
         }
-        let Some(last) = self.group().last else {
+        let Some(last) = self.current_group().last_operand else {
             return Err(error("missing argument to repetition operator", operator));
         };
         let size = Size {
@@ -239,13 +247,13 @@ impl<'a> Translation<'a> {
             return Err(error("invalid repeat count", operator));
         }
         self.check_size(size.units)?;
-        self.group().last = Some(size);
+        self.current_group().last_operand = Some(size);
         self.last_repeat = Some(token_start);
         Ok(())
     }
 
     /// Parses `n}`, `n,}` or `n,m}` after a brace. For other input it consumes nothing, and the brace is a literal.
-    fn counts(&mut self) -> Option<(usize, Option<usize>)> {
+    fn parse_repeat_counts(&mut self) -> Option<(usize, Option<usize>)> {
         let (inside, rest) = self.rest.split_once('}')?;
         let number = |s: &str| {
             let digits = !s.is_empty() && s.bytes().all(|b| b.is_ascii_digit());
@@ -265,15 +273,15 @@ impl<'a> Translation<'a> {
     fn escape(&mut self, token_start: &'a str) -> Result<(), String> {
         match self.rest.chars().next() {
             Some(c @ ('A' | 'z' | 'B')) => {
-                self.take();
+                self.next_char();
                 self.out.push_str(&format!("\\{c}"));
             }
             Some('b') => {
-                self.take();
+                self.next_char();
                 self.out.push_str("(?-u:\\b)");
             }
             Some('Q') => {
-                self.take();
+                self.next_char();
                 let literal = match self.rest.split_once("\\E") {
                     Some((literal, rest)) => {
                         self.rest = rest;
@@ -304,23 +312,23 @@ impl<'a> Translation<'a> {
             Some('w') => "[0-9A-Za-z_]",
             Some('W') => "[^0-9A-Za-z_]",
             Some(c @ ('p' | 'P')) => {
-                self.take();
+                self.next_char();
                 let mut negated = c == 'P';
-                let name = if self.take_if("{") {
-                    negated ^= self.take_if("^");
+                let name = if self.consume_prefix("{") {
+                    negated ^= self.consume_prefix("^");
                     let split = self.rest.split_once('}');
                     let (name, rest) =
                         split.ok_or_else(|| error("invalid character class range", token_start))?;
                     self.rest = rest;
                     name.to_owned()
                 } else {
-                    self.take().map(String::from).unwrap_or_default()
+                    self.next_char().map(String::from).unwrap_or_default()
                 };
                 let valid = |c: char| c.is_ascii_alphanumeric() || c == '_';
                 if name.is_empty() || !name.chars().all(valid) {
                     return Err(error(
                         "invalid character class range",
-                        self.since(token_start),
+                        self.consumed_since(token_start),
                     ));
                 }
                 let p = if negated { 'P' } else { 'p' };
@@ -329,14 +337,14 @@ impl<'a> Translation<'a> {
             }
             _ => return Ok(false),
         };
-        self.take();
+        self.next_char();
         self.out.push_str(class);
         Ok(true)
     }
 
     /// Reads a character after a backslash.
     fn escaped_char(&mut self, token_start: &'a str) -> Result<char, String> {
-        let Some(c) = self.take() else {
+        let Some(c) = self.next_char() else {
             return Err(error("trailing backslash at end of expression", ""));
         };
         let octal = |c: char| c.is_digit(8);
@@ -352,14 +360,14 @@ impl<'a> Translation<'a> {
                 let mut code = c.to_digit(8).unwrap_or(0);
                 for _ in 0..2 {
                     if let Some(digit) = self.rest.chars().next().and_then(|c| c.to_digit(8)) {
-                        self.take();
+                        self.next_char();
                         code = code * 8 + digit;
                     }
                 }
                 char::from_u32(code)
             }
             'x' => {
-                let digits = if self.take_if("{") {
+                let digits = if self.consume_prefix("{") {
                     let split = self.rest.split_once('}');
                     split.map(|(digits, rest)| {
                         self.rest = rest;
@@ -378,13 +386,13 @@ impl<'a> Translation<'a> {
             c if c.is_ascii() && !c.is_ascii_alphanumeric() => Some(c),
             _ => None,
         };
-        decoded.ok_or_else(|| error("invalid escape sequence", self.since(token_start)))
+        decoded.ok_or_else(|| error("invalid escape sequence", self.consumed_since(token_start)))
     }
 
     /// Translates a class after its opening bracket.
     fn class(&mut self, opening: &'a str) -> Result<(), String> {
         self.out.push('[');
-        if self.take_if("^") {
+        if self.consume_prefix("^") {
             self.out.push('^');
         }
         let mut first = true;
@@ -393,7 +401,7 @@ impl<'a> Translation<'a> {
             if self.rest.is_empty() {
                 return Err(error("missing closing ]", opening));
             }
-            if !first && self.take_if("]") {
+            if !first && self.consume_prefix("]") {
                 self.out.push(']');
                 return Ok(());
             }
@@ -408,25 +416,25 @@ impl<'a> Translation<'a> {
                 if !POSIX_CLASSES.contains(&class_name) {
                     return Err(error(
                         "invalid character class range",
-                        self.since(token_start),
+                        self.consumed_since(token_start),
                     ));
                 }
                 self.out.push_str(&format!("[:{name}:]"));
                 continue;
             }
-            if self.take_if("\\") && self.class_escape(token_start)? {
+            if self.consume_prefix("\\") && self.class_escape(token_start)? {
                 continue;
             }
             self.rest = token_start;
             let low = self.class_char(opening)?;
             self.push_literal(low);
             if self.rest.starts_with('-') && !self.rest.starts_with("-]") && self.rest.len() > 1 {
-                self.take();
+                self.next_char();
                 let high = self.class_char(opening)?;
                 if high < low {
                     return Err(error(
                         "invalid character class range",
-                        self.since(token_start),
+                        self.consumed_since(token_start),
                     ));
                 }
                 self.out.push('-');
@@ -437,7 +445,7 @@ impl<'a> Translation<'a> {
 
     fn class_char(&mut self, opening: &'a str) -> Result<char, String> {
         let token_start = self.rest;
-        match self.take() {
+        match self.next_char() {
             Some('\\') => self.escaped_char(token_start),
             Some(c) => Ok(c),
             None => Err(error("missing closing ]", opening)),

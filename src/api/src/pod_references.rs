@@ -14,14 +14,14 @@ pub struct PodReferences<'a> {
     /// Its name.
     pub name: &'a str,
     /// The objects of its namespace that it refers to, as `plural/name`, one per line.
-    pub uses: &'a str,
+    pub reference_lines: &'a str,
 }
 
 impl<'a> PodReferences<'a> {
     /// The names of the objects of this resource that it refers to.
     pub fn referenced_names(&self, plural: &str) -> impl Iterator<Item = &'a str> {
         let name = move |line: &'a str| line.strip_prefix(plural)?.strip_prefix('/');
-        self.uses.lines().filter_map(name)
+        self.reference_lines.lines().filter_map(name)
     }
 }
 
@@ -35,7 +35,7 @@ const VOLUME_SECRETS: [(&str, &str); 4] = [
 /// Volume sources with a `secretRef`.
 const SECRET_REF_VOLUMES: [&str; 6] = ["cephfs", "cinder", "iscsi", "rbd", "scaleIO", "storageos"];
 /// Projected volume sources that use an API object without naming it, each with the object's resource.
-const PROJECTED: [(&str, &str); 3] = [
+const UNNAMED_PROJECTED_SOURCES: [(&str, &str); 3] = [
     ("serviceAccountToken", "serviceaccounts"),
     ("clusterTrustBundle", "clustertrustbundles"),
     ("podCertificate", "podcertificaterequests"),
@@ -52,11 +52,11 @@ pub fn referenced_objects(pod: &Value) -> Vec<String> {
     for key in ["initContainers", "containers", "ephemeralContainers"] {
         list(spec, &[key])
             .iter()
-            .for_each(|c| references.container(c));
+            .for_each(|c| references.add_container(c));
     }
     let name = text(pod, &["metadata", "name"]);
     for volume in list(spec, &["volumes"]) {
-        references.volume(name, volume);
+        references.add_volume(name, volume);
     }
     for claim in list(spec, &["resourceClaims"]) {
         references.add("resourceclaims", text(claim, &["resourceClaimName"]));
@@ -73,7 +73,11 @@ pub fn referenced_objects(pod: &Value) -> Vec<String> {
 pub fn unnamed_projected_resource(pod: &Value) -> Option<&'static str> {
     let volumes = list(pod, &["spec", "volumes"]).iter();
     let sources = volumes.flat_map(|v| list(v, &["projected", "sources"]));
-    let resource = |s: &Value| PROJECTED.iter().find(|(key, _)| s.get(key).is_some());
+    let resource = |s: &Value| {
+        UNNAMED_PROJECTED_SOURCES
+            .iter()
+            .find(|(key, _)| s.get(key).is_some())
+    };
     sources.filter_map(resource).map(|(_, r)| *r).next()
 }
 
@@ -94,7 +98,7 @@ impl ReferenceSet {
         }
     }
 
-    fn container(&mut self, container: &Value) {
+    fn add_container(&mut self, container: &Value) {
         for from in list(container, &["envFrom"]) {
             self.add("secrets", text(from, &["secretRef", "name"]));
             self.add("configmaps", text(from, &["configMapRef", "name"]));
@@ -106,7 +110,7 @@ impl ReferenceSet {
         }
     }
 
-    fn volume(&mut self, pod: &str, value: &Value) {
+    fn add_volume(&mut self, pod: &str, value: &Value) {
         for (kind, field) in VOLUME_SECRETS {
             // The field is either the name itself or a reference with a `name`.
             self.add("secrets", text(value, &[kind, field]));

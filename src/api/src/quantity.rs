@@ -189,8 +189,8 @@ impl FromStr for Quantity {
         if (integer.is_empty() && fraction.is_empty()) || fraction.contains('.') {
             return Err(ParseError);
         }
-        let (base, exponent, format) = scale(suffix).ok_or(ParseError)?;
-        let mut nano = digits(integer, fraction, base, exponent);
+        let (base, exponent, format) = parse_suffix(suffix).ok_or(ParseError)?;
+        let mut nano = to_nano_units(integer, fraction, base, exponent);
         if negative {
             nano = -nano;
         }
@@ -202,7 +202,7 @@ impl FromStr for Quantity {
 }
 
 /// `integer.fraction * base^exponent` in nano units, rounded up (away from zero).
-fn digits(integer: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
+fn to_nano_units(integer: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
     let mut mantissa: i128 = 0;
     let mut decimals: i32 = 0;
     let (mut dropped_scale, mut inexact) = (0, false);
@@ -241,7 +241,7 @@ fn digits(integer: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
 }
 
 /// The base, the exponent and the format that a suffix stands for.
-fn scale(suffix: &str) -> Option<(i128, i32, Format)> {
+fn parse_suffix(suffix: &str) -> Option<(i128, i32, Format)> {
     const BINARY: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
     const DECIMAL: [(&str, i32); 10] = [
         ("n", -9),

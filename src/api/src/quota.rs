@@ -5,7 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 use crate::object::{get, int, list, text};
-use crate::resource_list::{self, HUGE_PAGES, ResourceField, ResourceList};
+use crate::resource_list::{self, HUGE_PAGES_PREFIX, ResourceField, ResourceList};
 use crate::well_known::{DEVICE_CLASS_RESOURCE_PREFIX, STORAGE_CLASS_ANNOTATION};
 use crate::{Quantity, Resource};
 
@@ -13,19 +13,19 @@ mod extended_devices;
 
 pub use extended_devices::{ExtendedDevices, owner_of_extended_claim};
 
-const REQUESTS: &str = "requests.";
-const LIMITS: &str = "limits.";
+const REQUESTS_PREFIX: &str = "requests.";
+const LIMITS_PREFIX: &str = "limits.";
 /// Separates the name of a storage class from the resource of its claims.
-const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
+const STORAGE_CLASS_INFIX: &str = ".storageclass.storage.k8s.io/";
 /// The suffix after the name of a DeviceClass in the name of a quota resource.
-const CLASS_DEVICES: &str = ".deviceclass.resource.k8s.io/devices";
+const CLASS_DEVICES_SUFFIX: &str = ".deviceclass.resource.k8s.io/devices";
 /// The usage of a request with the allocation mode `All`.
-const ALL_DEVICES: i64 = 32;
+const ALLOCATE_ALL_DEVICE_COUNT: i64 = 32;
 
 /// Resources of pods that need no prefix.
-const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
+const COMPUTE_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 /// Resources that can be limited without the prefix `count/`.
-const PLAIN_COUNTS: [&str; 4] = [
+const LEGACY_COUNT_RESOURCES: [&str; 4] = [
     "configmaps",
     "resourcequotas",
     "replicationcontrollers",
@@ -71,7 +71,7 @@ impl Scope {
         }
     }
 
-    fn has_pod(&self, pod: &Value) -> bool {
+    fn matches_pod(&self, pod: &Value) -> bool {
         match self.name.as_str() {
             "Terminating" => is_terminating(pod),
             "NotTerminating" => !is_terminating(pod),
@@ -86,7 +86,7 @@ impl Scope {
         }
     }
 
-    fn has_claim(&self, claim: &Value) -> bool {
+    fn matches_claim(&self, claim: &Value) -> bool {
         if self.name != "VolumeAttributesClass" {
             return false;
         }
@@ -115,8 +115,8 @@ pub fn matches_scopes(resource: &Resource, object: &Value, scopes: &[Scope]) -> 
     scopes
         .iter()
         .all(|s| match (resource.group, resource.plural) {
-            ("", "pods") => s.has_pod(object),
-            ("", "persistentvolumeclaims") => s.has_claim(object),
+            ("", "pods") => s.matches_pod(object),
+            ("", "persistentvolumeclaims") => s.matches_claim(object),
             _ => false,
         })
 }
@@ -147,33 +147,35 @@ pub fn is_supported_resource(resource: &Resource) -> bool {
 }
 
 /// Whether a limit of this name in a quota is about this resource.
-pub fn tracks(resource: &Resource, name: &str) -> bool {
+pub fn limit_applies_to_resource(resource: &Resource, name: &str) -> bool {
     if name.strip_prefix("count/") == Some(&resource.group_resource()) {
         return true;
     }
     match (resource.group, resource.plural) {
         ("", "pods") => {
-            let unprefixed = name.strip_prefix(REQUESTS).unwrap_or(name);
-            let unprefixed = name.strip_prefix(LIMITS).unwrap_or(unprefixed);
+            let unprefixed = name.strip_prefix(REQUESTS_PREFIX).unwrap_or(name);
+            let unprefixed = name.strip_prefix(LIMITS_PREFIX).unwrap_or(unprefixed);
             name == "pods"
-                || COMPUTE.contains(&unprefixed)
-                || name.starts_with(HUGE_PAGES)
+                || COMPUTE_RESOURCES.contains(&unprefixed)
+                || name.starts_with(HUGE_PAGES_PREFIX)
                 || name
-                    .strip_prefix(REQUESTS)
-                    .is_some_and(|n| n.starts_with(HUGE_PAGES) || is_extended(n))
+                    .strip_prefix(REQUESTS_PREFIX)
+                    .is_some_and(|n| n.starts_with(HUGE_PAGES_PREFIX) || is_extended(n))
         }
         ("", "services") => matches!(
             name,
             "services" | "services.nodeports" | "services.loadbalancers"
         ),
         ("", "persistentvolumeclaims") => {
-            let unprefixed = name.split_once(STORAGE_CLASS).map_or(name, |(_, n)| n);
+            let unprefixed = name
+                .split_once(STORAGE_CLASS_INFIX)
+                .map_or(name, |(_, n)| n);
             matches!(unprefixed, "persistentvolumeclaims" | "requests.storage")
         }
         ("resource.k8s.io", "resourceclaims") => {
-            name.ends_with(CLASS_DEVICES) || is_extended_request(name)
+            name.ends_with(CLASS_DEVICES_SUFFIX) || is_extended_request(name)
         }
-        ("", plural) => PLAIN_COUNTS.contains(&plural) && plural == name,
+        ("", plural) => LEGACY_COUNT_RESOURCES.contains(&plural) && plural == name,
         _ => false,
     }
 }
@@ -186,7 +188,7 @@ fn is_extended(name: &str) -> bool {
 
 /// Whether a limit of this name in a quota is about an extended resource, which pods and [`ExtendedDevices`] use.
 pub fn is_extended_request(name: &str) -> bool {
-    name.strip_prefix(REQUESTS).is_some_and(is_extended)
+    name.strip_prefix(REQUESTS_PREFIX).is_some_and(is_extended)
 }
 
 /// The usage of an object. A ResourceClaim also uses [`ExtendedDevices::usage`].
@@ -196,15 +198,19 @@ pub fn usage(resource: &Resource, object: &Value, now: Timestamp) -> ResourceLis
     match (resource.group, resource.plural) {
         ("", "pods") if occupies_resources(object, now) => {
             let requests = resource_list::pod_total(object, ResourceField::Requests);
-            out.extend(compute(
+            out.extend(pod_compute_usage(
                 &requests,
                 &resource_list::pod_total(object, ResourceField::Limits),
             ));
         }
-        ("", "services") => out.extend(service(object)),
-        ("", "persistentvolumeclaims") => out.extend(claim(object)),
-        ("resource.k8s.io", "resourceclaims") => resource_list::add(&mut out, &devices(object)),
-        ("", plural) if PLAIN_COUNTS.contains(&plural) => drop(out.insert(plural.into(), one)),
+        ("", "services") => out.extend(service_usage(object)),
+        ("", "persistentvolumeclaims") => out.extend(pvc_usage(object)),
+        ("resource.k8s.io", "resourceclaims") => {
+            resource_list::add(&mut out, &device_usage(object))
+        }
+        ("", plural) if LEGACY_COUNT_RESOURCES.contains(&plural) => {
+            out.insert(plural.into(), one);
+        }
         _ => {}
     }
     out
@@ -225,19 +231,23 @@ pub fn occupies_resources(pod: &Value, now: Timestamp) -> bool {
     }
 }
 
-fn compute(requests: &ResourceList, limits: &ResourceList) -> ResourceList {
+fn pod_compute_usage(requests: &ResourceList, limits: &ResourceList) -> ResourceList {
     let mut out = ResourceList::from([("pods".to_owned(), Quantity::from_units(1))]);
     for (name, q) in requests {
-        let is_standard = COMPUTE.contains(&name.as_str()) || name.starts_with(HUGE_PAGES);
+        let is_standard =
+            COMPUTE_RESOURCES.contains(&name.as_str()) || name.starts_with(HUGE_PAGES_PREFIX);
         if is_standard {
             out.insert(name.clone(), *q);
         }
         if is_standard || is_extended(name) {
-            out.insert(format!("{REQUESTS}{name}"), *q);
+            out.insert(format!("{REQUESTS_PREFIX}{name}"), *q);
         }
     }
-    for (name, q) in limits.iter().filter(|(n, _)| COMPUTE.contains(&n.as_str())) {
-        out.insert(format!("{LIMITS}{name}"), *q);
+    for (name, q) in limits
+        .iter()
+        .filter(|(n, _)| COMPUTE_RESOURCES.contains(&n.as_str()))
+    {
+        out.insert(format!("{LIMITS_PREFIX}{name}"), *q);
     }
     out
 }
@@ -250,12 +260,12 @@ pub fn missing_resources<'a>(pod: &'a Value, tracked: &[&'a str]) -> Vec<(&'a st
     }
     let mut out = Vec::new();
     for name in tracked.iter().copied() {
-        let unprefixed = name.strip_prefix(REQUESTS).unwrap_or(name);
-        let unprefixed = name.strip_prefix(LIMITS).unwrap_or(unprefixed);
+        let unprefixed = name.strip_prefix(REQUESTS_PREFIX).unwrap_or(name);
+        let unprefixed = name.strip_prefix(LIMITS_PREFIX).unwrap_or(unprefixed);
         if !matches!(unprefixed, "cpu" | "memory") {
             continue;
         }
-        let side = if name.starts_with(LIMITS) {
+        let side = if name.starts_with(LIMITS_PREFIX) {
             "limits"
         } else {
             "requests"
@@ -272,7 +282,7 @@ pub fn missing_resources<'a>(pod: &'a Value, tracked: &[&'a str]) -> Vec<(&'a st
     out
 }
 
-fn service(service: &Value) -> ResourceList {
+fn service_usage(service: &Value) -> ResourceList {
     let ports = list(service, &["spec", "ports"]);
     let kind = text(service, &["spec", "type"]);
     let allocates =
@@ -297,8 +307,8 @@ fn service(service: &Value) -> ResourceList {
     .into()
 }
 
-fn claim(claim: &Value) -> ResourceList {
-    let storage = |path: &[&str]| resource_list::read(get(claim, path)).remove("storage");
+fn pvc_usage(claim: &Value) -> ResourceList {
+    let storage = |path: &[&str]| resource_list::from_json(get(claim, path)).remove("storage");
     let mut size = storage(&["spec", "resources", "requests"]);
     if let Some(requested) = size {
         let allocated = storage(&["status", "allocatedResources"]).unwrap_or(requested);
@@ -318,7 +328,7 @@ fn claim(claim: &Value) -> ResourceList {
         .chain(size.map(|q| ("requests.storage", q)))
     {
         if !class.is_empty() {
-            out.insert(format!("{class}{STORAGE_CLASS}{name}"), q);
+            out.insert(format!("{class}{STORAGE_CLASS_INFIX}{name}"), q);
         }
         out.insert(name.into(), q);
     }
@@ -326,21 +336,24 @@ fn claim(claim: &Value) -> ResourceList {
 }
 
 /// The maximum number of devices of each class that a claim can get.
-fn devices(claim: &Value) -> ResourceList {
+fn device_usage(claim: &Value) -> ResourceList {
     let usage_of = |request: &Value| {
         let n = match text(request, &["allocationMode"]) {
-            "All" => ALL_DEVICES,
+            "All" => ALLOCATE_ALL_DEVICE_COUNT,
             "ExactCount" => int(request, &["count"]).unwrap_or(0),
             _ => 0,
         };
         let class = text(request, &["deviceClassName"]);
-        ResourceList::from([(format!("{class}{CLASS_DEVICES}"), Quantity::from_units(n))])
+        ResourceList::from([(
+            format!("{class}{CLASS_DEVICES_SUFFIX}"),
+            Quantity::from_units(n),
+        )])
     };
     let mut out = ResourceList::new();
     for request in list(claim, &["spec", "devices", "requests"]) {
         let mut largest = ResourceList::new();
         for alternative in list(request, &["firstAvailable"]) {
-            resource_list::raise(&mut largest, &usage_of(alternative));
+            resource_list::max_assign(&mut largest, &usage_of(alternative));
         }
         if let Some(exact) = request.get("exactly").filter(|e| e.is_object()) {
             largest = usage_of(exact);
@@ -366,13 +379,13 @@ mod tests {
         ));
     }
 
-    fn shown(amounts: &ResourceList) -> String {
+    fn format_usage(amounts: &ResourceList) -> String {
         let all = amounts.iter().map(|(name, q)| format!("{name}={q}"));
         all.collect::<Vec<_>>().join(" ")
     }
 
-    fn used(resource: &Resource, o: &Value) -> String {
-        shown(&usage(
+    fn usage_text(resource: &Resource, o: &Value) -> String {
+        format_usage(&usage(
             resource,
             o,
             "2026-01-01T00:01:00Z".parse().expect("a time"),
@@ -385,9 +398,9 @@ mod tests {
         let mut pod = json!({"spec": {"containers": [{"name": "c", "resources": resources}]}});
         let all =
             "count/pods=1 cpu=600m limits.cpu=1 pods=1 requests.cpu=600m requests.example.com/x=2";
-        assert_eq!(used(known::pods(), &pod), all);
+        assert_eq!(usage_text(known::pods(), &pod), all);
         for name in all.split(' ').filter_map(|part| part.split('=').next()) {
-            assert!(tracks(known::pods(), name), "{name}");
+            assert!(limit_applies_to_resource(known::pods(), name), "{name}");
         }
         for name in [
             "services",
@@ -395,20 +408,20 @@ mod tests {
             "requests.storage",
             "requests.x",
         ] {
-            assert!(!tracks(known::pods(), name), "{name}");
+            assert!(!limit_applies_to_resource(known::pods(), name), "{name}");
         }
         let deleted = |at: &str| json!({"deletionTimestamp": at, "deletionGracePeriodSeconds": 30});
         pod["metadata"] = deleted("2026-01-01T00:00:50Z");
         assert_eq!(
-            used(known::pods(), &pod),
+            usage_text(known::pods(), &pod),
             all,
             "the grace period has not passed"
         );
         pod["metadata"] = deleted("2026-01-01T00:00:20Z");
-        assert_eq!(used(known::pods(), &pod), "count/pods=1");
+        assert_eq!(usage_text(known::pods(), &pod), "count/pods=1");
         pod["metadata"] = json!({});
         pod["status"] = json!({"phase": "Failed"});
-        assert_eq!(used(known::pods(), &pod), "count/pods=1");
+        assert_eq!(usage_text(known::pods(), &pod), "count/pods=1");
     }
 
     #[test]
@@ -421,27 +434,36 @@ mod tests {
                 "count/services=1 services=1 services.loadbalancers={balancers} services.nodeports={ports}"
             )
         };
-        assert_eq!(used(services, &service("ClusterIP", true)), counts(0, 0));
-        assert_eq!(used(services, &service("NodePort", true)), counts(2, 0));
-        assert_eq!(used(services, &service("LoadBalancer", true)), counts(2, 1));
         assert_eq!(
-            used(services, &service("LoadBalancer", false)),
+            usage_text(services, &service("ClusterIP", true)),
+            counts(0, 0)
+        );
+        assert_eq!(
+            usage_text(services, &service("NodePort", true)),
+            counts(2, 0)
+        );
+        assert_eq!(
+            usage_text(services, &service("LoadBalancer", true)),
+            counts(2, 1)
+        );
+        assert_eq!(
+            usage_text(services, &service("LoadBalancer", false)),
             counts(1, 1)
         );
         let claims = by_name("", "v1", "persistentvolumeclaims").expect("claims");
         let claim = json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1Gi"}}}});
         let all = "count/persistentvolumeclaims=1 gold.storageclass.storage.k8s.io/persistentvolumeclaims=1 \
                    gold.storageclass.storage.k8s.io/requests.storage=1Gi persistentvolumeclaims=1 requests.storage=1Gi";
-        assert_eq!(used(claims, &claim), all);
+        assert_eq!(usage_text(claims, &claim), all);
         for name in all.split(' ').filter_map(|part| part.split('=').next()) {
-            assert!(tracks(claims, name), "{name}");
+            assert!(limit_applies_to_resource(claims, name), "{name}");
         }
         assert_eq!(
-            used(known::deployments(), &json!({})),
+            usage_text(known::deployments(), &json!({})),
             "count/deployments.apps=1"
         );
         assert_eq!(
-            used(known::secrets(), &json!({})),
+            usage_text(known::secrets(), &json!({})),
             "count/secrets=1 secrets=1"
         );
         let devices = by_name("resource.k8s.io", "v1", "resourceclaims").expect("claims");
@@ -449,7 +471,7 @@ mod tests {
             |n: i64| json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": n});
         let requests = json!([{"exactly": exact(2)}, {"firstAvailable": [exact(1), exact(3)]}]);
         assert_eq!(
-            used(
+            usage_text(
                 devices,
                 &json!({"spec": {"devices": {"requests": requests}}})
             ),

@@ -23,16 +23,16 @@ pub trait ObjectReader: Send + Sync {
     }
 
     /// Calls `visit` with every object of a resource, in all namespaces.
-    fn each(&self, group: &str, plural: &str, visit: &mut dyn FnMut(&Value));
+    fn for_each(&self, group: &str, plural: &str, visit: &mut dyn FnMut(&Value));
     /// Calls `visit` with every object of a resource in one namespace.
-    fn each_in_namespace(
+    fn for_each_in_namespace(
         &self,
         group: &str,
         plural: &str,
         namespace: &str,
         visit: &mut dyn FnMut(&Value),
     ) {
-        self.each(group, plural, &mut |o| {
+        self.for_each(group, plural, &mut |o| {
             if object::namespace(o) == namespace {
                 visit(o);
             }
@@ -40,7 +40,7 @@ pub trait ObjectReader: Send + Sync {
     }
     /// Calls `visit` with the objects of a resource in one namespace until it returns `false`. Returns the number of objects in the
     /// namespace.
-    fn each_in_namespace_while(
+    fn for_each_in_namespace_while(
         &self,
         group: &str,
         plural: &str,
@@ -48,7 +48,7 @@ pub trait ObjectReader: Send + Sync {
         visit: &mut dyn FnMut(&Value) -> bool,
     ) -> usize {
         let (mut count, mut is_wanted) = (0, true);
-        self.each_in_namespace(group, plural, namespace, &mut |o| {
+        self.for_each_in_namespace(group, plural, namespace, &mut |o| {
             count += 1;
             is_wanted = is_wanted && visit(o);
         });
@@ -78,7 +78,7 @@ impl ObjectReader for FakeObjectReader {
             .map(|(_, _, o)| o.clone())
     }
 
-    fn each(&self, group: &str, plural: &str, visit: &mut dyn FnMut(&Value)) {
+    fn for_each(&self, group: &str, plural: &str, visit: &mut dyn FnMut(&Value)) {
         self.0
             .iter()
             .filter(|(g, p, _)| *g == group && *p == plural)
@@ -96,7 +96,7 @@ impl ObjectReader for FakeObjectReader {
             predicate(&PodReferences {
                 namespace: object::namespace(o),
                 name: object::name(o),
-                uses: &referenced_objects(o).join("\n"),
+                reference_lines: &referenced_objects(o).join("\n"),
             })
         })
     }

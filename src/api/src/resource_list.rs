@@ -13,10 +13,10 @@ pub type ResourceList = BTreeMap<String, Quantity>;
 /// The resources that can have pod-level requests and limits.
 const POD_LEVEL: [&str; 2] = ["cpu", "memory"];
 /// The prefix of huge pages.
-pub const HUGE_PAGES: &str = "hugepages-";
+pub const HUGE_PAGES_PREFIX: &str = "hugepages-";
 
 /// Parses a resource list; values that are not quantities are left out.
-pub fn read(v: Option<&Value>) -> ResourceList {
+pub fn from_json(v: Option<&Value>) -> ResourceList {
     let entries = v.and_then(Value::as_object).into_iter().flatten();
     entries
         .filter_map(|(name, v)| Some((name.clone(), quantity(v)?)))
@@ -32,7 +32,7 @@ fn quantity(value: &Value) -> Option<Quantity> {
 }
 
 /// The resource list with quantities in canonical form.
-pub fn write(amounts: &ResourceList) -> Value {
+pub fn to_json(amounts: &ResourceList) -> Value {
     let entries = amounts.iter();
     entries
         .map(|(name, q)| (name.clone(), Value::from(q.to_string())))
@@ -49,7 +49,7 @@ pub fn add(to: &mut ResourceList, more: &ResourceList) {
 }
 
 /// Raises each quantity to at least that of `other`.
-pub fn raise(to: &mut ResourceList, other: &ResourceList) {
+pub fn max_assign(to: &mut ResourceList, other: &ResourceList) {
     for (name, q) in other {
         to.entry(name.clone())
             .and_modify(|most| *most = (*most).max(*q))
@@ -77,32 +77,32 @@ impl ResourceField {
 
 /// Whether a pod has pod-level requests or limits.
 pub fn has_pod_level_resources(pod: &Value) -> bool {
-    ["requests", "limits"].iter().any(|side| {
-        let amounts = get(pod, &["spec", "resources", side]).and_then(Value::as_object);
+    ["requests", "limits"].iter().any(|field| {
+        let amounts = get(pod, &["spec", "resources", field]).and_then(Value::as_object);
         amounts.is_some_and(|s| s.keys().any(|name| is_pod_level(name)))
     })
 }
 
 fn is_pod_level(name: &str) -> bool {
-    POD_LEVEL.contains(&name) || name.starts_with(HUGE_PAGES)
+    POD_LEVEL.contains(&name) || name.starts_with(HUGE_PAGES_PREFIX)
 }
 
 /// The requests or limits of a pod spec: the sum of containers and sidecars, or the largest init container together with the
 /// sidecars that start before it, whichever is larger. Pod-level resources take precedence.
-pub fn pod_total_without_overhead(pod: &Value, side: ResourceField) -> ResourceList {
-    let mut total = containers_total(pod, side);
-    pod_level(pod, side, &mut total);
+pub fn pod_total_without_overhead(pod: &Value, field: ResourceField) -> ResourceList {
+    let mut total = containers_total(pod, field);
+    apply_pod_level_resources(pod, field, &mut total);
     total
 }
 
 /// [`pod_total_without_overhead`] without pod-level resources.
-pub fn containers_total(pod: &Value, side: ResourceField) -> ResourceList {
-    sum_containers(pod, &|c| read(get(c, &["resources", side.key()])))
+pub fn containers_total(pod: &Value, field: ResourceField) -> ResourceList {
+    sum_containers(pod, &|c| from_json(get(c, &["resources", field.key()])))
 }
 
 /// The resources that a pod occupies on its node: [`pod_total_without_overhead`] with the pod overhead; during a resize, the larger of the
 /// actual and the desired resources.
-pub fn pod_total(pod: &Value, side: ResourceField) -> ResourceList {
+pub fn pod_total(pod: &Value, field: ResourceField) -> ResourceList {
     let statuses = ["containerStatuses", "initContainerStatuses"];
     let status_of = |name: &str| {
         let mut container_statuses = statuses.iter().flat_map(|k| list(pod, &["status", k]));
@@ -112,21 +112,21 @@ pub fn pod_total(pod: &Value, side: ResourceField) -> ResourceList {
         .iter()
         .any(|c| text(c, &["type"]) == "PodResizePending" && text(c, &["reason"]) == "Infeasible");
     let mut total = sum_containers(pod, &|c| {
-        let spec = read(get(c, &["resources", side.key()]));
+        let spec = from_json(get(c, &["resources", field.key()]));
         let status = status_of(text(c, &["name"])).filter(|s| s.get("resources").is_some());
         let Some(status) = status else { return spec };
-        let mut actual = read(get(status, &["resources", side.key()]));
-        if side == ResourceField::Requests {
-            raise(&mut actual, &read(status.get("allocatedResources")));
+        let mut actual = from_json(get(status, &["resources", field.key()]));
+        if field == ResourceField::Requests {
+            max_assign(&mut actual, &from_json(status.get("allocatedResources")));
         }
         if !infeasible {
-            raise(&mut actual, &spec);
+            max_assign(&mut actual, &spec);
         }
         actual
     });
-    pod_level(pod, side, &mut total);
-    for (name, q) in read(get(pod, &["spec", "overhead"])) {
-        match (total.get_mut(&name), side) {
+    apply_pod_level_resources(pod, field, &mut total);
+    for (name, q) in from_json(get(pod, &["spec", "overhead"])) {
+        match (total.get_mut(&name), field) {
             (Some(sum), ResourceField::Requests) => *sum = *sum + q,
             (Some(sum), ResourceField::Limits) if !sum.is_zero() => *sum = *sum + q,
             (None, ResourceField::Requests) => drop(total.insert(name, q)),
@@ -136,8 +136,8 @@ pub fn pod_total(pod: &Value, side: ResourceField) -> ResourceList {
     total
 }
 
-fn pod_level(pod: &Value, side: ResourceField, total: &mut ResourceList) {
-    let amounts = read(get(pod, &["spec", "resources", side.key()]));
+fn apply_pod_level_resources(pod: &Value, field: ResourceField, total: &mut ResourceList) {
+    let amounts = from_json(get(pod, &["spec", "resources", field.key()]));
     total.extend(amounts.into_iter().filter(|(name, _)| is_pod_level(name)));
 }
 
@@ -156,9 +156,9 @@ fn sum_containers(pod: &Value, resources_of: &dyn Fn(&Value) -> ResourceList) ->
         } else {
             add(&mut needed, &sidecars);
         }
-        raise(&mut init_peak, &needed);
+        max_assign(&mut init_peak, &needed);
     }
-    raise(&mut running, &init_peak);
+    max_assign(&mut running, &init_peak);
     running
 }
 

@@ -274,7 +274,7 @@ impl ApiError {
         }))
     }
 
-    fn about(mut self, resource: &Resource, name: &str) -> ApiError {
+    fn with_object_details(mut self, resource: &Resource, name: &str) -> ApiError {
         self.0.name = name.into();
         self.0.group = resource.group.into();
         self.0.kind = resource.plural.into();
@@ -287,7 +287,7 @@ impl ApiError {
             Reason::NotFound,
             format!("{} {name:?} not found", resource.group_resource()),
         )
-        .about(resource, name)
+        .with_object_details(resource, name)
     }
 
     /// 409: an object with this name exists.
@@ -296,7 +296,7 @@ impl ApiError {
             Reason::AlreadyExists,
             format!("{} {name:?} already exists", resource.group_resource()),
         )
-        .about(resource, name)
+        .with_object_details(resource, name)
     }
 
     /// 409: a precondition does not hold; `why` says which.
@@ -305,7 +305,7 @@ impl ApiError {
             "Operation cannot be fulfilled on {} {name:?}: {why}",
             resource.group_resource()
         );
-        ApiError::new(Reason::Conflict, message).about(resource, name)
+        ApiError::new(Reason::Conflict, message).with_object_details(resource, name)
     }
 
     /// 403 for an object.
@@ -315,7 +315,7 @@ impl ApiError {
         } else {
             format!("{} {name:?} is forbidden: {why}", resource.group_resource())
         };
-        ApiError::new(Reason::Forbidden, message).about(resource, name)
+        ApiError::new(Reason::Forbidden, message).with_object_details(resource, name)
     }
 
     /// 422 with a cause for each field error, up to [`ERRORS_SHOWN_MAX`]; details carry the kind, as upstream's do.

@@ -69,7 +69,7 @@ impl Toleration {
 }
 
 /// Whether one of the tolerations tolerates this taint.
-pub fn tolerated(tolerations: &[Toleration], taint: &Taint) -> bool {
+pub fn is_tolerated(tolerations: &[Toleration], taint: &Taint) -> bool {
     tolerations.iter().any(|t| t.tolerates(taint))
 }
 

@@ -38,7 +38,7 @@ impl UserInfo {
     }
 
     /// The identity of the API server and of the controllers in its process.
-    pub fn server() -> UserInfo {
+    pub fn api_server() -> UserInfo {
         UserInfo {
             name: SERVER.into(),
             groups: vec![MASTERS.into(), AUTHENTICATED.into()],
@@ -47,12 +47,12 @@ impl UserInfo {
     }
 
     /// Whether it is the server itself.
-    pub fn is_server(&self) -> bool {
+    pub fn is_api_server(&self) -> bool {
         self.name == SERVER
     }
 
     /// Whether the user is in the group.
-    pub fn is_in(&self, group: &str) -> bool {
+    pub fn is_in_group(&self, group: &str) -> bool {
         self.groups.iter().any(|g| g == group)
     }
 

@@ -3,7 +3,7 @@
 use kontiki_api::ApiError;
 use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_api::object::{map_mut, name, text};
-use kontiki_schema::{Decoded, Expected, Strictness};
+use kontiki_schema::{Decoded, ExpectedKind, Strictness};
 use serde_json::Value;
 
 use crate::StructuralSchema;
@@ -26,7 +26,7 @@ pub fn decode_value(
     duplicates: &[String],
     body: &[u8],
     schema: &StructuralSchema,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
     strictness: Strictness,
 ) -> Result<Decoded, ApiError> {
     let is_text = |key: &str| value.get(key).is_none_or(|v| v.is_string() || v.is_null());
@@ -43,7 +43,7 @@ pub fn decode_value(
         return Err(ApiError::bad_request(format!(
             "the object provided is unrecognized (must be of type {}): Object 'Kind' is missing in '{body_text}' ({})",
             expected.kind,
-            summary(body)
+            body_summary(body)
         )));
     }
     let api_version = text(&value, &["apiVersion"]);
@@ -55,7 +55,7 @@ pub fn decode_value(
     }
     check_kind(&value, expected)?;
     let refuse = |why: &str| {
-        let Expected { version, kind, .. } = expected;
+        let ExpectedKind { version, kind, .. } = expected;
         ApiError::bad_request(format!(
             "{kind} in version {version:?} cannot be handled as a {kind}: {why}"
         ))
@@ -76,7 +76,7 @@ pub fn decode_value(
 pub fn check_patched(
     value: &mut Value,
     schema: &StructuralSchema,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
     strictness: Strictness,
 ) -> Result<Vec<String>, ApiError> {
     // Upstream reports the whole object as the invalid value, followed by the reason.
@@ -106,7 +106,7 @@ pub fn check_patched(
 }
 
 /// Refuses objects of another kind or version.
-fn check_kind(value: &Value, expected: Expected<'_>) -> Result<(), ApiError> {
+fn check_kind(value: &Value, expected: ExpectedKind<'_>) -> Result<(), ApiError> {
     let (kind, api_version) = (text(value, &["kind"]), text(value, &["apiVersion"]));
     let mut errors = Vec::new();
     for (field, found, wanted) in [
@@ -143,7 +143,7 @@ fn strict_error(warnings: &[String]) -> String {
 }
 
 /// The start of a body: as text if it looks like JSON, otherwise in hexadecimal.
-fn summary(body: &[u8]) -> String {
+fn body_summary(body: &[u8]) -> String {
     let start = &body[..body.len().min(SUMMARY_BYTES_MAX)];
     let mut text = match start.first() {
         None => "<empty>".to_owned(),

@@ -195,28 +195,28 @@ impl Definition {
     }
 }
 
-fn owned(value: &Value, key: &str) -> String {
+fn string_field(value: &Value, key: &str) -> String {
     text(value, &[key]).to_owned()
 }
 
-fn strings(value: &Value, key: &str) -> Vec<String> {
+fn string_list_field(value: &Value, key: &str) -> Vec<String> {
     let items = list(value, &[key]).iter();
     items.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 fn parse_names(value: &Value) -> Names {
     Names {
-        plural: owned(value, "plural"),
-        singular: owned(value, "singular"),
-        kind: owned(value, "kind"),
-        list_kind: owned(value, "listKind"),
-        short_names: strings(value, "shortNames"),
-        categories: strings(value, "categories"),
+        plural: string_field(value, "plural"),
+        singular: string_field(value, "singular"),
+        kind: string_field(value, "kind"),
+        list_kind: string_field(value, "listKind"),
+        short_names: string_list_field(value, "shortNames"),
+        categories: string_list_field(value, "categories"),
     }
 }
 
 fn parse_version(group: &str, names: &Names, value: &Value) -> Version {
-    let name = owned(value, "name");
+    let name = string_field(value, "name");
     let flag = |key: &str| value.get(key).and_then(Value::as_bool).unwrap_or(false);
     let deprecation_warning =
         flag("deprecated").then(|| match text(value, &["deprecationWarning"]) {
@@ -232,7 +232,7 @@ fn parse_version(group: &str, names: &Names, value: &Value) -> Version {
         deprecation_warning,
         schema: StructuralSchema::parse(schema.unwrap_or(&Value::Null)),
         columns: columns.map(parse_column).collect(),
-        selectable_fields: selectable.map(|f| owned(f, "jsonPath")).collect(),
+        selectable_fields: selectable.map(|f| string_field(f, "jsonPath")).collect(),
         has_status: get(value, &["subresources", "status"]).is_some(),
         scale: get(value, &["subresources", "scale"]).map(|scale| ScalePaths {
             spec_replicas: NamedPath::new(text(scale, &["specReplicasPath"])),
@@ -248,11 +248,11 @@ fn parse_version(group: &str, names: &Names, value: &Value) -> Version {
 
 fn parse_column(value: &Value) -> PrinterColumn {
     PrinterColumn {
-        name: owned(value, "name"),
-        kind: owned(value, "type"),
-        format: owned(value, "format"),
-        description: owned(value, "description"),
+        name: string_field(value, "name"),
+        kind: string_field(value, "type"),
+        format: string_field(value, "format"),
+        description: string_field(value, "description"),
         priority: value.get("priority").and_then(Value::as_i64).unwrap_or(0) as i32,
-        json_path: owned(value, "jsonPath"),
+        json_path: string_field(value, "jsonPath"),
     }
 }

@@ -25,7 +25,7 @@ pub struct Rules {
 #[derive(Debug, Default)]
 struct SchemaRules {
     /// The JSON type of the value, as the schema names it.
-    kind: String,
+    json_type: String,
     /// The CEL type of `self`; `None` if the value has no rules of its own.
     declaration: Option<Declaration>,
     rules: Vec<Rule>,
@@ -46,7 +46,7 @@ struct Rule {
     message_expression: Option<Program>,
     reason: String,
     /// The rule's `fieldPath`, relative to the value; or empty.
-    field: String,
+    field_path: String,
     /// Whether the rule is also evaluated when there is no old value.
     optional_old_self: bool,
 }

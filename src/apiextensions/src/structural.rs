@@ -10,11 +10,11 @@ use serde_json::Value;
 use crate::rules::Rules;
 
 mod alternatives;
+mod builtin_schema;
 mod constraints;
 mod correlation;
 mod default;
 mod encoded_default;
-mod findings;
 mod formats;
 mod lists;
 mod metadata;
@@ -24,14 +24,14 @@ mod pattern;
 mod prune;
 mod scalars;
 mod source;
-mod typed;
 mod validate;
+mod validation_result;
 
 pub use encoded_default::EncodedDefault;
-use findings::{Findings, ValuePath};
 use node::StructuralNode;
 pub(crate) use prune::MalformedMetadata;
 use source::SchemaSource;
+use validation_result::{ValidationResult, ValuePath};
 
 /// The schema of the objects of a version (`openAPIV3Schema`). Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -44,7 +44,7 @@ struct LazySchema {
     source: SchemaSource,
     root: OnceLock<StructuralNode>,
     rules: OnceLock<Rules>,
-    typed: OnceLock<Schema>,
+    builtin_schema: OnceLock<Schema>,
 }
 
 impl StructuralSchema {
@@ -85,19 +85,22 @@ impl StructuralSchema {
     /// ownership use. It has no constraints such as `maximum`, and no descriptions.
     pub fn as_builtin_schema(&self) -> &Schema {
         self.inner
-            .typed
-            .get_or_init(|| typed::to_builtin_schema(self.root()))
+            .builtin_schema
+            .get_or_init(|| builtin_schema::to_builtin_schema(self.root()))
     }
 
     /// Sets the fields that are missing and have a default, also below lists and maps. Nulls count as missing unless they are allowed.
     /// Returns the memory that this has added to the object, in bytes.
-    pub fn default(&self, object: &mut Value) -> usize {
+    pub fn apply_defaults(&self, object: &mut Value) -> usize {
         default::default(self.root(), object)
     }
 
-    /// [`StructuralSchema::default`] for an object that is only encoded afterwards: large defaults
+    /// [`StructuralSchema::apply_defaults`] for an object that is only encoded afterwards: large defaults
     /// are returned as pre-encoded JSON instead of being added to the object.
-    pub fn default_for_encoding(&self, object: &mut Value) -> (usize, Vec<EncodedDefault<'_>>) {
+    pub fn apply_defaults_for_encoding(
+        &self,
+        object: &mut Value,
+    ) -> (usize, Vec<EncodedDefault<'_>>) {
         default::default_for_encoding(self.root(), object)
     }
 
@@ -139,7 +142,7 @@ impl StructuralSchema {
             errors = validate_value(node, status, old.get("status"));
             for error in &mut errors {
                 error.field = match error.field.as_str() {
-                    findings::ROOT_FIELD => "status".to_owned(),
+                    validation_result::ROOT_FIELD => "status".to_owned(),
                     field => format!("status.{field}"),
                 };
             }
@@ -170,7 +173,7 @@ impl StructuralSchema {
 /// The errors of a value by its schema alone.
 fn validate_value(node: &StructuralNode, new: &Value, old: Option<&Value>) -> Vec<Error> {
     let validate = |old: Option<&Value>| {
-        let mut found = Findings::default();
+        let mut found = ValidationResult::default();
         validate::validate(node, new, old, &ValuePath::ROOT, &mut found);
         found.into_errors()
     };
@@ -197,7 +200,7 @@ fn blocks_rules(error: &Error) -> bool {
 fn rules_not_checked() -> Error {
     Error {
         kind: ErrorKind::Invalid,
-        field: findings::ROOT_FIELD.to_owned(),
+        field: validation_result::ROOT_FIELD.to_owned(),
         value: Some("null".to_owned()),
         detail: "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation".to_owned(),
     }

@@ -34,16 +34,19 @@ impl Members for OneMember {
 }
 
 /// A no-op observer in place of the watch cache.
-struct Ignore;
+struct NoopObserver;
 
-impl Observer for Ignore {
-    fn replace(&self, _: Vec<StatePart<'_>>, _: Revision) {}
-    fn applied(&self, _: &[Arc<Change>]) {}
+impl Observer for NoopObserver {
+    fn replace_state(&self, _: Vec<StatePart<'_>>, _: Revision) {}
+    fn apply_changes(&self, _: &[Arc<Change>]) {}
 }
 
 /// The time of one write.
-async fn measure(store: &dyn Store, value: &Bytes) -> Result<Duration, Box<dyn std::error::Error>> {
-    let _observation = store.observe(Range::all(), Arc::new(Ignore))?;
+async fn measure_write(
+    store: &dyn Store,
+    value: &Bytes,
+) -> Result<Duration, Box<dyn std::error::Error>> {
+    let _observation = store.observe(Range::all(), Arc::new(NoopObserver))?;
     let started = Instant::now();
     for n in 0..WRITES {
         let key = Bytes::from(format!("/registry/core/secrets/ns/{}", n % 100));
@@ -58,7 +61,7 @@ async fn measure(store: &dyn Store, value: &Bytes) -> Result<Duration, Box<dyn s
 }
 
 /// The time of a denial, which checks every rule of the user.
-fn denial() -> Duration {
+fn measure_denial() -> Duration {
     let rbac = RbacAuthorizer::default();
     for n in 0..ROLES {
         let name = format!("role-{n}");
@@ -112,17 +115,21 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let config = EncryptionConfig {
         peer_ca_key_pem: kontiki_pki::Ca::create("peers")?.key_pem().to_owned(),
         key_file: dir.path().join("encryption.key"),
-        member: 1,
+        member_id: 1,
         masters: Arc::new(OneMember),
     };
     let plain = Arc::new(kontiki_raft::memory());
     let encrypted = EncryptedStore::open(Arc::new(kontiki_raft::memory()), config, &tasks)?;
     let mut added = Vec::new();
     for _ in 0..ROUNDS {
-        let without = measure(&*plain, &value).await?;
-        added.push(measure(&*encrypted, &value).await?.saturating_sub(without));
+        let without = measure_write(&*plain, &value).await?;
+        added.push(
+            measure_write(&*encrypted, &value)
+                .await?
+                .saturating_sub(without),
+        );
     }
-    let decisions = (0..ROUNDS).map(|_| denial()).collect();
+    let decisions = (0..ROUNDS).map(|_| measure_denial()).collect();
     let text = format!(
         "authorization with 1,000 roles and 2,000 bindings, 20 of them the user's: {:.2?} (goal 10 us)\n\
          encryption of a Secret of {} bytes: {:.2?} a write (goal 5 us)\n",

@@ -182,7 +182,7 @@ pub(crate) struct AdmissionContext<'a> {
     /// Whether the user of the request is authorized to do something else.
     pub(crate) is_authorized: &'a (dyn Fn(&Attributes<'_>) -> bool + Sync),
     /// Converts objects for webhooks.
-    pub(crate) kinds: &'a dyn KindVersions,
+    pub(crate) kind_versions: &'a dyn KindVersions,
     pub(crate) now: Timestamp,
     /// The deadline for webhook calls.
     pub(crate) deadline: Instant,
@@ -210,11 +210,11 @@ pub(crate) struct AdmissionEffects {
     /// The time spent waiting for webhooks.
     pub(crate) webhook_time: Duration,
     /// Objects that the decision depends on. Admission runs again if any of them has changed when the write commits.
-    pub(crate) unchanged: Vec<ObjectRevision>,
+    pub(crate) object_dependencies: Vec<ObjectRevision>,
     /// Collections (group, plural, namespace) that the decision depends on as a whole. Admission runs again if one has gained an object.
-    pub(crate) complete: Vec<(&'static str, &'static str, String)>,
+    pub(crate) collection_dependencies: Vec<(&'static str, &'static str, String)>,
     /// Other objects that the same transaction writes, each with the resourceVersion that it replaces.
-    pub(crate) updated: Vec<(&'static Resource, Value)>,
+    pub(crate) additional_writes: Vec<(&'static Resource, Value)>,
     /// Locks that are held until the write has completed.
     pub(crate) locks: Vec<OwnedMutexGuard<()>>,
     /// Whether a webhook or a policy has changed the object, which may now have other values in fields that clients cannot write.
@@ -228,7 +228,7 @@ impl AdmissionEffects {
     /// Makes the write depend on an object that a plugin has read; `resource` is its group and plural.
     pub(crate) fn depend_on(&mut self, resource: (&'static str, &'static str), object: &Value) {
         let revision = text(object, &["metadata", "resourceVersion"]).parse();
-        self.unchanged.push(ObjectRevision {
+        self.object_dependencies.push(ObjectRevision {
             resource,
             namespace: object::namespace(object).to_owned(),
             name: object::name(object).to_owned(),
@@ -374,11 +374,11 @@ impl AdmissionChain {
         for (i, plugin) in self.plugins.iter().enumerate() {
             if admitted.is_ok() && plugin.handles(request) {
                 admitted = plugin.admit(request, cx).await;
-                timer.plugin_ended(i, plugin.name(), admitted.is_err());
+                timer.record_plugin(i, plugin.name(), admitted.is_err());
                 log_refusal(plugin.as_ref(), request.options, &admitted);
             }
         }
-        timer.ended(admitted.is_err());
+        timer.record_phase(admitted.is_err());
         admitted
     }
 
@@ -397,17 +397,17 @@ impl AdmissionChain {
         for (i, plugin) in self.plugins.iter().enumerate() {
             if validated.is_ok() && plugin.handles(request) {
                 validated = plugin.validate(request, cx).await;
-                timer.plugin_ended(i, plugin.name(), validated.is_err());
+                timer.record_plugin(i, plugin.name(), validated.is_err());
                 log_refusal(plugin.as_ref(), request.options, &validated);
             }
         }
-        timer.ended(validated.is_err());
+        timer.record_phase(validated.is_err());
         validated
     }
 }
 
 /// Appends an item to a list of the object, which is created if it is missing.
-fn append(object: &mut Value, path: &[&str], key: &str, item: Value) {
+fn append_to_list(object: &mut Value, path: &[&str], key: &str, item: Value) {
     let list = map_mut(object, path).entry(key).or_insert(Value::Null);
     if list.is_null() {
         *list = Value::Array(Vec::new());
@@ -475,8 +475,8 @@ mod tests {
     }
 
     #[test]
-    fn plugins_take_incomplete_objects() {
-        let objects = testing::objects(vec![("", "serviceaccounts", "default", json!({}))]);
+    fn plugins_do_not_panic_on_incomplete_objects() {
+        let objects = testing::fake_reader(vec![("", "serviceaccounts", "default", json!({}))]);
         let chain = testing::chain();
         for resource in catalogue::all() {
             for object in [
@@ -486,8 +486,8 @@ mod tests {
             ] {
                 let mut cx = testing::context(&objects);
                 let options = WriteOptions::default();
-                let user = UserInfo::server();
-                let mut request = testing::create(resource, object, &options, &user);
+                let user = UserInfo::api_server();
+                let mut request = testing::create_request(resource, object, &options, &user);
                 let _ = chain
                     .admit(&mut request, &mut cx)
                     .now_or_never()
@@ -501,8 +501,8 @@ mod tests {
     }
 
     #[test]
-    fn a_second_round_changes_nothing() {
-        let objects = testing::objects(vec![
+    fn the_mutating_phase_is_idempotent() {
+        let objects = testing::fake_reader(vec![
             ("", "namespaces", "", json!({"metadata": {"name": "ns"}})),
             (
                 "",
@@ -518,7 +518,7 @@ mod tests {
             (catalogue::known::nodes(), json!({})),
         ] {
             let mut cx = testing::context(&objects);
-            let mut request = testing::create(resource, object, &options, &user);
+            let mut request = testing::create_request(resource, object, &options, &user);
             let mut admit = || {
                 let admitted = chain.admit(&mut request, &mut cx).now_or_never();
                 admitted.expect("no plugin waits").expect("admitted");

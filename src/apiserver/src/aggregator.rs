@@ -35,7 +35,7 @@ pub(crate) use documents::openapi_user;
 pub(crate) use proxy::DISCOVERY_TIME_MAX;
 
 /// The maximum size of the response to a request that this server makes itself.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// The timeout of a request that this server makes itself.
 const CALL_TIME_MAX: Duration = Duration::from_secs(30);
 /// The error text of upstream's client for a timeout.
@@ -45,7 +45,7 @@ const TIMED_OUT: &str = "context deadline exceeded";
 pub(crate) struct Aggregator {
     pub(crate) engine: Arc<Engine>,
     /// Connects to pods behind Services.
-    pub(crate) pods: Arc<dyn EndpointDialer>,
+    pub(crate) dialer: Arc<dyn EndpointDialer>,
     /// The front-proxy client certificate, which authenticates this server to extension servers.
     pub(crate) certificate: ReloadableCertificate,
     pub(crate) tasks: Tasks,
@@ -61,7 +61,7 @@ pub(crate) struct ExtensionRequest<'a> {
     pub(crate) path: &'a str,
     pub(crate) content_type: &'static str,
     pub(crate) body: Bytes,
-    pub(crate) time_max: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl<'a> ExtensionRequest<'a> {
@@ -73,13 +73,13 @@ impl<'a> ExtensionRequest<'a> {
             path,
             content_type: "",
             body: Bytes::new(),
-            time_max: CALL_TIME_MAX,
+            timeout: CALL_TIME_MAX,
         }
     }
 }
 
 /// The identity of this server's own requests, which has all rights.
-fn own_user() -> UserInfo {
+fn aggregator_user() -> UserInfo {
     UserInfo {
         name: "system:kube-aggregator".into(),
         groups: vec![MASTERS.into(), AUTHENTICATED.into()],
@@ -120,7 +120,7 @@ impl Aggregator {
     ///
     /// # Errors
     /// The request fails or times out. The text is that of upstream's client.
-    pub(crate) async fn open(
+    pub(crate) async fn send_streaming(
         &self,
         service: &ApiService,
         call: ExtensionRequest<'_>,
@@ -139,13 +139,13 @@ impl Aggregator {
         if !call.content_type.is_empty() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(call.content_type));
         }
-        identity::set(headers, call.user)?;
-        let answer = tokio::time::timeout(call.time_max, client.send(request)).await;
-        answer.unwrap_or_else(|_| Err(self.timed_out(service)))
+        identity::set_user_headers(headers, call.user)?;
+        let response = tokio::time::timeout(call.timeout, client.send(request)).await;
+        response.unwrap_or_else(|_| Err(self.drop_client_after_timeout(service)))
     }
 
     /// Drops the client with its idle connections, because the server may be dead. Returns the error text.
-    fn timed_out(&self, service: &ApiService) -> String {
+    fn drop_client_after_timeout(&self, service: &ApiService) -> String {
         self.clients.lock().remove(&service.name);
         TIMED_OUT.into()
     }
@@ -154,20 +154,20 @@ impl Aggregator {
     ///
     /// # Errors
     /// The request fails or times out. The text is that of upstream's client.
-    pub(crate) async fn call(
+    pub(crate) async fn send_buffered(
         &self,
         service: &ApiService,
         call: ExtensionRequest<'_>,
     ) -> Result<(StatusCode, Bytes), String> {
-        let time_max = call.time_max;
+        let time_max = call.timeout;
         let exchange = async {
-            let (head, body) = self.open(service, call).await?.into_parts();
-            let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+            let (head, body) = self.send_streaming(service, call).await?.into_parts();
+            let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
             let body =
                 body.map_err(|e| format!("unexpected error when reading response body: {e}"));
             Ok((head.status, body?.to_bytes()))
         };
-        let answer = tokio::time::timeout(time_max, exchange).await;
-        answer.unwrap_or_else(|_| Err(self.timed_out(service)))
+        let response = tokio::time::timeout(time_max, exchange).await;
+        response.unwrap_or_else(|_| Err(self.drop_client_after_timeout(service)))
     }
 }

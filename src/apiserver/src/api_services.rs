@@ -18,12 +18,12 @@ use crate::cache::{CacheFollower, Entry};
 use crate::keys;
 
 mod documents;
-mod known_resources;
+mod interned_resources;
 mod metrics;
 
 pub(crate) use documents::{ExtensionDocuments, aggregated_resources};
-use known_resources::KnownResources;
-pub(crate) use metrics::{METRICS, metrics_resources};
+use interned_resources::InternedResources;
+pub(crate) use metrics::{METRICS_GROUP_VERSION, metrics_resources};
 
 /// The API group of APIServices, which comes first in discovery.
 pub(crate) const GROUP: &str = "apiregistration.k8s.io";
@@ -143,18 +143,18 @@ pub(crate) struct Extension {
 pub(crate) struct ApiServices {
     inner: RwLock<Inner>,
     /// The interned resources, keyed by group and version.
-    known_resources: Mutex<HashMap<(&'static str, &'static str), KnownResources>>,
+    interned_resources: Mutex<HashMap<(&'static str, &'static str), InternedResources>>,
     /// Incremented on every change that is visible in discovery.
     generation: AtomicU64,
     /// The names of the APIServices whose availability must be checked.
-    pub(crate) checks: WorkQueue<String>,
+    pub(crate) availability_queue: WorkQueue<String>,
     /// The names of the APIServices whose documents must be fetched again.
-    pub(crate) refreshes: WorkQueue<String>,
+    pub(crate) document_queue: WorkQueue<String>,
 }
 
 #[derive(Default)]
 struct Inner {
-    all: BTreeMap<Box<str>, Arc<ApiService>>,
+    by_name: BTreeMap<Box<str>, Arc<ApiService>>,
     /// The APIServices of extension servers, keyed by group and version.
     extensions: HashMap<(&'static str, &'static str), Arc<ApiService>>,
     /// The fetched documents, keyed by the name of the APIService.
@@ -169,7 +169,7 @@ impl ApiServices {
 
     /// The APIService of this name.
     pub(crate) fn get(&self, name: &str) -> Option<Arc<ApiService>> {
-        self.inner.read().all.get(name).cloned()
+        self.inner.read().by_name.get(name).cloned()
     }
 
     /// The APIService of a group version that an extension server serves.
@@ -181,7 +181,7 @@ impl ApiServices {
     /// All group versions of extension servers, by name.
     pub(crate) fn extensions(&self) -> Vec<Extension> {
         let inner = self.inner.read();
-        let extensions = inner.all.values().filter(|s| s.server.is_some());
+        let extensions = inner.by_name.values().filter(|s| s.server.is_some());
         let extensions = extensions.map(|service| Extension {
             service: service.clone(),
             documents: inner
@@ -196,7 +196,7 @@ impl ApiServices {
     /// The priorities of the groups that have an APIService: the highest of their versions.
     pub(crate) fn group_priorities(&self) -> HashMap<&'static str, i64> {
         let mut priorities = HashMap::new();
-        for service in self.inner.read().all.values() {
+        for service in self.inner.read().by_name.values() {
             let priority = priorities.entry(service.group).or_insert(0);
             *priority = service.group_priority.max(*priority);
         }
@@ -210,9 +210,9 @@ impl ApiServices {
     }
 
     /// The resources of extension servers, and the group versions whose resources are not known at present.
-    pub(crate) fn resources(&self) -> (Vec<&'static Resource>, Vec<String>) {
+    pub(crate) fn extension_resources(&self) -> (Vec<&'static Resource>, Vec<String>) {
         let (mut resources, mut unknown) = (Vec::new(), Vec::new());
-        let mut known = self.known_resources.lock();
+        let mut known = self.interned_resources.lock();
         for Extension { service, documents } in self.extensions() {
             let (group, version) = (service.group, service.version);
             if documents.is_stale {
@@ -221,7 +221,7 @@ impl ApiServices {
             }
             let known = known.entry((group, version)).or_default();
             let reported = documents.resources.iter();
-            resources.extend(reported.filter_map(|r| known.get(group, version, r)));
+            resources.extend(reported.filter_map(|r| known.get_or_intern(group, version, r)));
         }
         (resources, unknown)
     }
@@ -233,7 +233,7 @@ impl ApiServices {
         documents: ExtensionDocuments,
     ) {
         let mut inner = self.inner.write();
-        let current = inner.all.get(&fetched_for.name);
+        let current = inner.by_name.get(&fetched_for.name);
         let known = inner.documents.get(&fetched_for.name);
         if current.is_none_or(|s| s.server != fetched_for.server)
             || known.is_some_and(|k| **k == documents)
@@ -251,8 +251,8 @@ impl ApiServices {
         let new = new.map(Arc::new);
         let mut inner = self.inner.write();
         let old = match &new {
-            Some(service) => inner.all.insert(name.into(), service.clone()),
-            None => inner.all.remove(name),
+            Some(service) => inner.by_name.insert(name.into(), service.clone()),
+            None => inner.by_name.remove(name),
         };
         let old_server = old.as_ref().and_then(|s| s.server.as_ref());
         let new_server = new.as_ref().and_then(|s| s.server.as_ref());
@@ -268,38 +268,38 @@ impl ApiServices {
             inner.documents.remove(name);
         }
         drop(inner);
-        let is_shown_as_before = match (&old, &new) {
+        let is_discovery_unchanged = match (&old, &new) {
             (Some(old), Some(new)) => old_server == new_server && old.is_same_in_discovery(new),
             (old, new) => old.is_none() && new.is_none(),
         };
-        if !is_shown_as_before {
+        if !is_discovery_unchanged {
             self.generation.fetch_add(1, Ordering::Release);
         }
         let is_extension = old_server.is_some() || new_server.is_some();
         if is_extension {
-            self.refreshes.add(name.to_owned());
+            self.document_queue.add(name.to_owned());
         }
         // A local APIService is always available, so a client's write that says otherwise is corrected.
         if is_extension || new.is_some_and(|s| !s.is_available) {
-            self.checks.add(name.to_owned());
+            self.availability_queue.add(name.to_owned());
         }
     }
 
     /// Queues a check of the extension servers behind a Service, or behind all Services of the namespace if `name` is `None`.
-    fn check_service(&self, namespace: &str, name: Option<&str>) {
+    fn queue_availability_checks(&self, namespace: &str, name: Option<&str>) {
         for service in self.inner.read().extensions.values() {
             let is_affected = |s: &ServerReference| {
                 s.namespace == namespace && name.is_none_or(|name| s.name == name)
             };
             if service.server.as_ref().is_some_and(is_affected) {
-                self.checks.add(service.name.to_string());
+                self.availability_queue.add(service.name.to_string());
             }
         }
     }
 
     /// Returns the callback with which the resource's watch cache updates this index, or `None` if the index does not depend on the
     /// resource.
-    pub(crate) fn follower(
+    pub(crate) fn cache_follower(
         self: &Arc<ApiServices>,
         group: &str,
         plural: &str,
@@ -317,8 +317,8 @@ impl ApiServices {
 struct ApiServiceFollower(Arc<ApiServices>);
 
 impl CacheFollower for ApiServiceFollower {
-    fn replaced(&self, entries: &mut dyn Iterator<Item = &Entry>) {
-        let mut removed: Vec<Box<str>> = self.0.inner.read().all.keys().cloned().collect();
+    fn on_reload(&self, entries: &mut dyn Iterator<Item = &Entry>) {
+        let mut removed: Vec<Box<str>> = self.0.inner.read().by_name.keys().cloned().collect();
         for entry in entries {
             removed.retain(|name| **name != *entry.name);
             let service = ApiService::parse(&entry.decode());
@@ -329,9 +329,10 @@ impl CacheFollower for ApiServiceFollower {
         }
     }
 
-    fn changed(&self, place: &str, new: Option<&Entry>) {
+    fn on_change(&self, object_key: &str, new: Option<&Entry>) {
         let service = new.map(|entry| ApiService::parse(&entry.decode()));
-        self.0.set(keys::split_namespaced_name(place).1, service);
+        self.0
+            .set(keys::split_namespaced_name(object_key).1, service);
     }
 }
 
@@ -340,20 +341,20 @@ struct ServiceFollower(Arc<ApiServices>);
 
 impl CacheFollower for ServiceFollower {
     /// Nothing to do on a reload: availability is also checked periodically.
-    fn replaced(&self, _all: &mut dyn Iterator<Item = &Entry>) {}
+    fn on_reload(&self, _all: &mut dyn Iterator<Item = &Entry>) {}
 
-    fn changed(&self, place: &str, new: Option<&Entry>) {
+    fn on_change(&self, object_key: &str, new: Option<&Entry>) {
         if self.0.inner.read().extensions.is_empty() {
             return;
         }
-        let (namespace, name) = keys::split_namespaced_name(place);
+        let (namespace, name) = keys::split_namespaced_name(object_key);
         let mut labels = new.into_iter().flat_map(|entry| entry.labels.iter());
         let service_label = labels.find(|(key, _)| **key == *SERVICE_NAME_LABEL);
         match (service_label, new) {
-            (Some((_, service)), _) => self.0.check_service(namespace, Some(service)),
-            (None, Some(_)) => self.0.check_service(namespace, Some(name)),
+            (Some((_, service)), _) => self.0.queue_availability_checks(namespace, Some(service)),
+            (None, Some(_)) => self.0.queue_availability_checks(namespace, Some(name)),
             // A deleted slice does not name its Service any more.
-            (None, None) => self.0.check_service(namespace, None),
+            (None, None) => self.0.queue_availability_checks(namespace, None),
         }
     }
 }
@@ -408,15 +409,19 @@ mod tests {
             is_stale: false,
             ..ExtensionDocuments::default()
         };
-        assert_eq!(services.resources().1, ["example.com/v1"], "not read yet");
+        assert_eq!(
+            services.extension_resources().1,
+            ["example.com/v1"],
+            "not read yet"
+        );
         let before = services.generation();
         services.set_documents(&service, documents());
         services.set_documents(&service, documents());
         assert_eq!(services.generation(), before + 1);
-        assert!(services.resources().1.is_empty());
+        assert!(services.extension_resources().1.is_empty());
         // The documents are dropped when the APIService names another server.
         set(&json!({"namespace": "n", "name": "other"}));
         services.set_documents(&service, documents());
-        assert_eq!(services.resources().1, ["example.com/v1"]);
+        assert_eq!(services.extension_resources().1, ["example.com/v1"]);
     }
 }

@@ -55,7 +55,7 @@ pub(crate) struct Auditor {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct PartLabels {
+struct AuditErrorLabels {
     plugin: &'static str,
 }
 
@@ -67,7 +67,7 @@ struct LevelLabels {
 #[derive(Clone)]
 struct AuditMetrics {
     events: Counter,
-    errors: Family<PartLabels, Counter>,
+    errors: Family<AuditErrorLabels, Counter>,
     levels: Family<LevelLabels, Counter>,
 }
 
@@ -92,8 +92,8 @@ impl AuditMetrics {
         }
     }
 
-    fn failed(&self, plugin: &'static str, count: u64) {
-        let errors = self.errors.get_or_create(&PartLabels { plugin });
+    fn count_dropped_events(&self, plugin: &'static str, count: u64) {
+        let errors = self.errors.get_or_create(&AuditErrorLabels { plugin });
         errors.inc_by(count);
     }
 }
@@ -169,7 +169,7 @@ impl RequestAudit {
             return;
         }
         let time = match stage {
-            Stage::RequestReceived => self.request.received,
+            Stage::RequestReceived => self.request.received_at,
             _ => self.auditor.now(),
         };
         self.auditor.queue.push(Event {
@@ -184,9 +184,9 @@ impl RequestAudit {
     /// Adds an annotation. An existing value of the key is not overwritten.
     pub(crate) fn annotate(&self, key: String, value: String) {
         let mut outcome = self.outcome.lock();
-        let known = outcome.annotations.iter();
-        let used: usize = known.map(|(k, v)| k.len() + v.len()).sum();
-        if used + key.len() + value.len() > ANNOTATIONS_BYTES_MAX {
+        let annotations = outcome.annotations.iter();
+        let used_bytes: usize = annotations.map(|(k, v)| k.len() + v.len()).sum();
+        if used_bytes + key.len() + value.len() > ANNOTATIONS_BYTES_MAX {
             tracing::debug!(key, "an annotation is too large for the audit log");
             return;
         }
@@ -205,10 +205,10 @@ impl RequestAudit {
     }
 
     /// Records the decision of the authorizer.
-    pub(crate) fn authorized(&self, user: &UserInfo, decision: &authorizer::Decision) {
+    pub(crate) fn record_authorization(&self, user: &UserInfo, decision: &authorizer::Decision) {
         let (decision, reason) = match decision {
             authorizer::Decision::Allowed(None) => ("allow", String::new()),
-            authorizer::Decision::Allowed(Some(binding)) => ("allow", binding.reason(user)),
+            authorizer::Decision::Allowed(Some(binding)) => ("allow", binding.allow_reason(user)),
             authorizer::Decision::Denied(reason) => ("forbid", reason.clone()),
         };
         let annotations = &mut self.outcome.lock().annotations;
@@ -217,25 +217,26 @@ impl RequestAudit {
     }
 
     /// Records the impersonated user.
-    pub(crate) fn impersonated(&self, user: &UserInfo) {
-        self.outcome.lock().impersonated = Some(user.clone());
+    pub(crate) fn record_impersonation(&self, user: &UserInfo) {
+        self.outcome.lock().impersonated_user = Some(user.clone());
     }
 
     /// Records the body of the request.
     pub(crate) fn record_request_body(&self, content_type: &str, body: &Bytes) {
         if self.decision.level >= Level::Request && !body.is_empty() {
-            let body = Payload::Sent(content_type.to_owned(), body.clone());
+            let body = Payload::Body(content_type.to_owned(), body.clone());
             self.outcome.lock().request_object = Some(body);
         }
     }
 
     /// Records the name of the object in the request body, because the path of a create request has none.
-    pub(crate) fn record_object_name(&self, sent: &Value) {
-        self.outcome.lock().sent_object = ObjectReference {
-            namespace: object::namespace(sent).to_owned(),
-            name: object::name(sent).to_owned(),
-            uid: object::uid(sent).to_owned(),
-            resource_version: object::text(sent, &["metadata", "resourceVersion"]).to_owned(),
+    pub(crate) fn record_object_name(&self, request_object: &Value) {
+        self.outcome.lock().body_object_reference = ObjectReference {
+            namespace: object::namespace(request_object).to_owned(),
+            name: object::name(request_object).to_owned(),
+            uid: object::uid(request_object).to_owned(),
+            resource_version: object::text(request_object, &["metadata", "resourceVersion"])
+                .to_owned(),
             ..ObjectReference::default()
         };
     }
@@ -249,7 +250,7 @@ impl RequestAudit {
         if self.decision.level == Level::RequestResponse {
             self.outcome.lock().response_object = Some(object().0);
         }
-        self.responded(code);
+        self.record_status_code(code);
     }
 
     /// Records a JSON response; a `Status` also becomes the event's `responseStatus`.
@@ -271,7 +272,7 @@ impl RequestAudit {
     }
 
     /// Records the status code of the response.
-    pub(crate) fn responded(&self, code: StatusCode) {
+    pub(crate) fn record_status_code(&self, code: StatusCode) {
         let mut outcome = self.outcome.lock();
         let status = outcome
             .status
@@ -280,8 +281,8 @@ impl RequestAudit {
     }
 
     /// Logs the `ResponseStarted` event of a long-running request.
-    pub(crate) fn started(&self, code: StatusCode) {
-        self.responded(code);
+    pub(crate) fn log_response_started(&self, code: StatusCode) {
+        self.record_status_code(code);
         let outcome = self.outcome.lock().clone();
         self.log(Stage::ResponseStarted, outcome);
     }

@@ -28,9 +28,9 @@ struct ReloadLabels {
 pub(crate) struct AuthenticationFile {
     pub(crate) path: PathBuf,
     /// The issuer URLs of the cluster's own tokens, which the file cannot configure.
-    pub(crate) own_issuers: Vec<String>,
+    pub(crate) service_account_issuers: Vec<String>,
     pub(crate) jwt: Arc<JwtAuthenticator>,
-    pub(crate) requests: Arc<RequestAuthenticator>,
+    pub(crate) request_authenticator: Arc<RequestAuthenticator>,
 }
 
 impl AuthenticationFile {
@@ -55,22 +55,27 @@ impl AuthenticationFile {
     }
 
     fn apply(&self, text: &str) -> Result<(), String> {
-        let configuration = AuthenticationConfiguration::parse(text, &self.own_issuers);
+        let configuration = AuthenticationConfiguration::parse(text, &self.service_account_issuers);
         let configuration = configuration.map_err(|e| e.to_string())?;
-        self.requests
+        self.request_authenticator
             .set_anonymous_access(configuration.anonymous.clone());
         self.jwt.configure(configuration);
         Ok(())
     }
 
     /// Applies new versions of the file until the server stops. `text` is the version that is in force.
-    pub(crate) async fn follow(self, mut text: String, metrics: &Metrics, stop: CancellationToken) {
+    pub(crate) async fn reload_periodically(
+        self,
+        mut text: String,
+        metrics: &Metrics,
+        stop: CancellationToken,
+    ) {
         let reloads: Family<ReloadLabels, Counter> = metrics.register(
             "apiserver_authentication_config_controller_automatic_reloads",
             "Reloads of the authentication configuration by their result.",
             Family::default(),
         );
-        let mut failure = String::new();
+        let mut last_error = String::new();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -78,7 +83,7 @@ impl AuthenticationFile {
             }
             let result = match self.read() {
                 Ok(new) if new == text => {
-                    failure.clear();
+                    last_error.clear();
                     continue;
                 }
                 Ok(new) => self.apply(&new).map(|()| text = new),
@@ -87,15 +92,15 @@ impl AuthenticationFile {
             let path = self.path.display();
             let status = match result {
                 Ok(()) => {
-                    failure.clear();
+                    last_error.clear();
                     tracing::info!(%path, "the authentication configuration was reloaded");
                     "success"
                 }
                 // This error has already been reported.
-                Err(why) if why == failure => continue,
+                Err(why) if why == last_error => continue,
                 Err(why) => {
                     tracing::error!(%path, why, "rejected the new authentication configuration; keeping the previous one");
-                    failure = why;
+                    last_error = why;
                     "failure"
                 }
             };

@@ -69,15 +69,15 @@ impl Body {
     }
 
     /// Keeps `guard` alive until the body of a long-running request has been sent.
-    pub(crate) fn hold(self, held: Arc<dyn Send + Sync>) -> Body {
+    pub(crate) fn keep_alive_until_sent(self, guard: Arc<dyn Send + Sync>) -> Body {
         match self {
             Body::Watch(mut watch) => {
-                watch.held.push(held);
+                watch.guards.push(guard);
                 Body::Watch(watch)
             }
             Body::Stream(stream) => {
                 let keep = move |e| {
-                    _ = &held;
+                    _ = &guard;
                     e
                 };
                 Body::Stream(stream.map_err(keep).boxed())
@@ -130,7 +130,7 @@ impl http_body::Body for Body {
         match self {
             Body::Full(b) => SizeHint::with_exact(b.as_ref().map_or(0, Bytes::len) as u64),
             Body::Large(large) => SizeHint::with_exact(large.0.len() as u64),
-            Body::List(l) if l.gzip.is_none() => SizeHint::with_exact(l.left),
+            Body::List(l) if l.gzip.is_none() => SizeHint::with_exact(l.bytes_remaining),
             Body::List(_) | Body::Watch(_) => SizeHint::default(),
             Body::Stream(s) => s.size_hint(),
         }
@@ -150,38 +150,45 @@ pub(crate) struct ListBody {
     head: Bytes,
     entries: std::vec::IntoIter<Arc<Entry>>,
     /// Whether items have apiVersion and kind.
-    typed: bool,
-    first: bool,
+    items_have_type_meta: bool,
+    is_first_item: bool,
     /// The uncompressed bytes that are still to be sent. It does not count down if the list is compressed.
-    left: u64,
+    bytes_remaining: u64,
     gzip: Option<GzEncoder<Vec<u8>>>,
     seats: Option<Seats>,
 }
 
-const TAIL: &[u8] = b"]}\n";
+const LIST_TAIL: &[u8] = b"]}\n";
 
 /// An item without its opening brace.
-fn item(entry: &Entry, typed: bool) -> &[u8] {
-    if typed {
+fn item_without_opening_brace(entry: &Entry, has_type_meta: bool) -> &[u8] {
+    if has_type_meta {
         &entry.bytes()[1..]
     } else {
-        entry.served.body()
+        entry.served_json.without_type_meta()
     }
 }
 
 impl ListBody {
     /// `head` is everything up to the opening bracket of the items.
-    pub(crate) fn new(head: Bytes, entries: Vec<Arc<Entry>>, typed: bool) -> ListBody {
-        let items: usize = entries.iter().map(|e| item(e, typed).len() + 1).sum();
+    pub(crate) fn new(
+        head: Bytes,
+        entries: Vec<Arc<Entry>>,
+        items_have_type_meta: bool,
+    ) -> ListBody {
+        let items: usize = entries
+            .iter()
+            .map(|e| item_without_opening_brace(e, items_have_type_meta).len() + 1)
+            .sum();
         let commas = entries.len().saturating_sub(1);
-        let left = (head.len() + items + commas + TAIL.len()) as u64;
+        let bytes_remaining = (head.len() + items + commas + LIST_TAIL.len()) as u64;
         ListBody {
             stage: Stage::Head,
             head,
             entries: entries.into_iter(),
-            typed,
-            first: true,
-            left,
+            items_have_type_meta,
+            is_first_item: true,
+            bytes_remaining,
             gzip: None,
             seats: None,
         }
@@ -189,7 +196,7 @@ impl ListBody {
 
     /// The uncompressed size of the list in bytes, before any of it is sent.
     pub(crate) fn len(&self) -> u64 {
-        self.left
+        self.bytes_remaining
     }
 
     /// Compresses the list while it is sent.
@@ -199,9 +206,9 @@ impl ListBody {
 
     fn next_chunk(&mut self) -> Option<Bytes> {
         while self.stage != Stage::Done {
-            let uncompressed = self.fill();
+            let uncompressed = self.next_uncompressed_chunk();
             let Some(gzip) = &mut self.gzip else {
-                self.left -= uncompressed.len() as u64;
+                self.bytes_remaining -= uncompressed.len() as u64;
                 return Some(uncompressed.freeze());
             };
             gzip.write_all(&uncompressed).expect("writes to a Vec");
@@ -221,8 +228,8 @@ impl ListBody {
         None
     }
 
-    fn fill(&mut self) -> BytesMut {
-        let bytes_left = usize::try_from(self.left).unwrap_or(usize::MAX);
+    fn next_uncompressed_chunk(&mut self) -> BytesMut {
+        let bytes_left = usize::try_from(self.bytes_remaining).unwrap_or(usize::MAX);
         let mut out = BytesMut::with_capacity(bytes_left.min(FRAME_BYTES + LAST_ITEM_BYTES));
         if self.stage == Stage::Head {
             out.extend_from_slice(&self.head);
@@ -230,16 +237,16 @@ impl ListBody {
         }
         while out.len() < FRAME_BYTES {
             let Some(e) = self.entries.next() else {
-                out.extend_from_slice(TAIL);
+                out.extend_from_slice(LIST_TAIL);
                 self.stage = Stage::Done;
                 break;
             };
-            out.extend_from_slice(if std::mem::take(&mut self.first) {
+            out.extend_from_slice(if std::mem::take(&mut self.is_first_item) {
                 b"{"
             } else {
                 b",{"
             });
-            out.extend_from_slice(item(&e, self.typed));
+            out.extend_from_slice(item_without_opening_brace(&e, self.items_have_type_meta));
         }
         out
     }
@@ -253,7 +260,7 @@ pub(crate) struct WatchBody {
     /// Resolves when the server stops; clients resume at another master.
     stopped: Pin<Box<dyn Future<Output = ()> + Send>>,
     metrics: WatchMetrics,
-    held: Vec<Arc<dyn Send + Sync>>,
+    guards: Vec<Arc<dyn Send + Sync>>,
     /// The seats of the request, until the initial events are sent.
     seats: Option<Seats>,
 }
@@ -272,7 +279,7 @@ impl WatchBody {
             ended: false,
             stopped: Box::pin(async move { server.cancelled().await }),
             metrics,
-            held: Vec::new(),
+            guards: Vec::new(),
             seats: None,
         }
     }
@@ -292,7 +299,7 @@ impl WatchBody {
                 Poll::Ready(None) => self.ended = true,
                 Poll::Ready(Some(item)) => {
                     let encoded = self.encoder.encode(&item);
-                    self.metrics.sent(encoded.len());
+                    self.metrics.record_event(encoded.len());
                     match &first {
                         None => first = Some(encoded),
                         Some(first_event) => {

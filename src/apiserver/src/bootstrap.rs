@@ -18,11 +18,11 @@ use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER
 use kontiki_pki::kubeconfig;
 use serde_json::{Value, json};
 
-use crate::api_services::METRICS;
+use crate::api_services::METRICS_GROUP_VERSION;
 use crate::cache::Entry;
 use crate::config::Config;
 use crate::discovery::Discovery;
-use crate::engine::{Engine, Part, RequestContext, Target};
+use crate::engine::{Engine, RequestContext, Target, WritablePart};
 use crate::kind::Kind;
 use crate::masters;
 use crate::options::{DeleteOptions, WriteOptions};
@@ -32,9 +32,9 @@ use kontiki_api::user::UserInfo;
 /// The field manager of most objects.
 const MANAGER: &str = "kube-apiserver";
 /// The field manager of FlowSchemas and PriorityLevelConfigurations.
-const FLOW_MANAGER: &str = "api-priority-and-fairness-config-producer-v1";
+const FLOW_CONTROL_MANAGER: &str = "api-priority-and-fairness-config-producer-v1";
 /// The field manager of the status of the ServiceCIDR.
-const RANGE_MANAGER: &str = "kubernetes-service-cidr-controller";
+const SERVICE_CIDR_MANAGER: &str = "kubernetes-service-cidr-controller";
 const NAMESPACES: [&str; 4] = ["default", "kube-node-lease", "kube-public", "kube-system"];
 
 /// An object to be created.
@@ -56,7 +56,7 @@ pub(crate) async fn run(
     port: u16,
 ) -> Result<(), ApiError> {
     // The error can be dropped: the periodic calls of `restore` get the same one, and report it.
-    drop(restore(engine, config, port).await?);
+    drop(ensure_essential_objects(engine, config, port).await?);
     let policy = bootstrap_policy::objects().into_iter();
     let mut objects: Vec<BootstrapObject> = policy
         .map(|o| BootstrapObject {
@@ -66,7 +66,7 @@ pub(crate) async fn run(
             object: o.object,
         })
         .collect();
-    objects.push(metrics_reader());
+    objects.push(metrics_reader_role());
     objects.extend(defaults::objects().map(|o| BootstrapObject {
         group: defaults::GROUP,
         plural: o.plural,
@@ -75,7 +75,7 @@ pub(crate) async fn run(
     }));
     objects.extend(apiservices::objects(discovery));
     objects.extend(priority_classes());
-    objects.push(extension_authentication::object(config));
+    objects.push(extension_authentication::config_map(config));
     // The ConfigMap with the date since which the use of legacy tokens in Secrets is tracked.
     objects.push(BootstrapObject {
         group: "",
@@ -88,10 +88,10 @@ pub(crate) async fn run(
     });
     objects.push(cluster_info(config, port));
     ensure_all(engine, objects).await?;
-    extension_authentication::complete(engine, config).await?;
+    extension_authentication::add_missing_keys(engine, config).await?;
     // Endpoints may not have loopback addresses.
     if !config.advertise.is_loopback() && !config.advertise.is_unspecified() {
-        endpoints(engine, SocketAddr::new(config.advertise, port)).await?;
+        ensure_kubernetes_endpoints(engine, SocketAddr::new(config.advertise, port)).await?;
     }
     Ok(())
 }
@@ -101,7 +101,7 @@ pub(crate) async fn run(
 ///
 /// # Errors
 /// The store is unavailable.
-pub(crate) async fn restore(
+pub(crate) async fn ensure_essential_objects(
     engine: &Engine,
     config: &Config,
     port: u16,
@@ -109,22 +109,22 @@ pub(crate) async fn restore(
     // The ServiceCIDR comes first, because Services get their addresses from it.
     let cidrs: Vec<Value> = config.service_cidr.into_iter().map(|r| json!(r)).collect();
     let cidr = json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": cidrs}});
-    let mut first = vec![BootstrapObject {
+    let mut prerequisites = vec![BootstrapObject {
         group: "networking.k8s.io",
         plural: "servicecidrs",
         namespace: "",
         object: cidr,
     }];
-    first.extend(NAMESPACES.map(|name| BootstrapObject {
+    prerequisites.extend(NAMESPACES.map(|name| BootstrapObject {
         group: "",
         plural: "namespaces",
         namespace: "",
         object: json!({"metadata": {"name": name}}),
     }));
-    ensure_all(engine, first).await?;
-    add_service_family(engine, cidrs).await?;
+    ensure_all(engine, prerequisites).await?;
+    add_secondary_service_cidr(engine, cidrs).await?;
     set_service_cidr_ready(engine).await?;
-    match ensure(engine, service(config, port)).await {
+    match ensure(engine, kubernetes_service(config, port)).await {
         // Not fatal: the API must stay available so that the other Service can be deleted.
         Err(e) if e.reason() == Reason::Invalid => Ok(Some(e)),
         result => result.map(|()| None),
@@ -132,7 +132,7 @@ pub(crate) async fn restore(
 }
 
 /// The Service `default/kubernetes`.
-fn service(config: &Config, port: u16) -> BootstrapObject {
+fn kubernetes_service(config: &Config, port: u16) -> BootstrapObject {
     let address = config.kubernetes_service_ip();
     BootstrapObject {
         group: "",
@@ -165,7 +165,7 @@ fn cluster_info(config: &Config, port: u16) -> BootstrapObject {
 }
 
 /// The role of metrics-server for users who read metrics, which the roles `view`, `edit` and `admin` include.
-fn metrics_reader() -> BootstrapObject {
+fn metrics_reader_role() -> BootstrapObject {
     let aggregate_to = |role| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
     BootstrapObject {
         group: RBAC,
@@ -178,7 +178,7 @@ fn metrics_reader() -> BootstrapObject {
                 "annotations": {"rbac.authorization.kubernetes.io/autoupdate": "true"},
             },
             "rules": [{
-                "apiGroups": [METRICS.0], "resources": ["pods", "nodes"], "verbs": ["get", "list", "watch"],
+                "apiGroups": [METRICS_GROUP_VERSION.0], "resources": ["pods", "nodes"], "verbs": ["get", "list", "watch"],
             }],
         }),
     }
@@ -211,10 +211,10 @@ fn priority_classes() -> impl Iterator<Item = BootstrapObject> {
 }
 
 /// Appends the range of a second IP family to the default ServiceCIDR.
-async fn add_service_family(engine: &Engine, cidrs: Vec<Value>) -> Result<(), ApiError> {
+async fn add_secondary_service_cidr(engine: &Engine, cidrs: Vec<Value>) -> Result<(), ApiError> {
     let kind = engine
         .kinds()
-        .stored("networking.k8s.io", "servicecidrs")
+        .storage_kind("networking.k8s.io", "servicecidrs")
         .expect("the resource is in the catalogue");
     let Some(mut object) = kind.cache.get("", "kubernetes").map(|e| e.decode()) else {
         return Ok(());
@@ -228,8 +228,15 @@ async fn add_service_family(engine: &Engine, cidrs: Vec<Value>) -> Result<(), Ap
         namespace: "",
         name: "kubernetes",
     };
-    let user = UserInfo::server();
-    match Box::pin(engine.update(target, Part::Object, object, &call(&user, MANAGER))).await {
+    let user = UserInfo::api_server();
+    match Box::pin(engine.update(
+        target,
+        WritablePart::Object,
+        object,
+        &server_request_context(&user, MANAGER),
+    ))
+    .await
+    {
         // It has changed since it was read. The next call tries again.
         Err(e) if e.reason() == Reason::Conflict => Ok(()),
         other => other.map(drop),
@@ -240,7 +247,7 @@ async fn add_service_family(engine: &Engine, cidrs: Vec<Value>) -> Result<(), Ap
 async fn set_service_cidr_ready(engine: &Engine) -> Result<(), ApiError> {
     let kind = engine
         .kinds()
-        .stored("networking.k8s.io", "servicecidrs")
+        .storage_kind("networking.k8s.io", "servicecidrs")
         .expect("the resource is in the catalogue");
     let has_conditions =
         |e: &Entry| kontiki_api::object::get(&e.decode(), &["status", "conditions"]).is_some();
@@ -264,11 +271,11 @@ async fn set_service_cidr_ready(engine: &Engine) -> Result<(), ApiError> {
         namespace: "",
         name: "kubernetes",
     };
-    let user = UserInfo::server();
-    let mut call = call(&user, RANGE_MANAGER);
+    let user = UserInfo::api_server();
+    let mut call = server_request_context(&user, SERVICE_CIDR_MANAGER);
     call.options.force = true;
     engine
-        .patch(target, Part::Status, &Patch::Apply(ready), &call)
+        .patch(target, WritablePart::Status, &Patch::Apply(ready), &call)
         .await
         .map(drop)
 }
@@ -280,13 +287,13 @@ async fn ensure_all(engine: &Engine, all: Vec<BootstrapObject>) -> Result<(), Ap
 }
 
 /// The endpoints of the Service `kubernetes`: this master only. The leader reconciles them later.
-async fn endpoints(engine: &Engine, address: SocketAddr) -> Result<(), ApiError> {
+async fn ensure_kubernetes_endpoints(engine: &Engine, address: SocketAddr) -> Result<(), ApiError> {
     let labels = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
     let objects = [
         (
             "",
             "endpoints",
-            json!({"metadata": {"name": "kubernetes", "labels": labels}, "subsets": masters::subsets(&[address])}),
+            json!({"metadata": {"name": "kubernetes", "labels": labels}, "subsets": masters::endpoint_subsets(&[address])}),
         ),
         (
             "discovery.k8s.io",
@@ -303,7 +310,7 @@ async fn endpoints(engine: &Engine, address: SocketAddr) -> Result<(), ApiError>
     ensure_all(engine, bootstrap_objects.into()).await
 }
 
-fn call<'a>(user: &'a UserInfo, manager: &str) -> RequestContext<'a> {
+fn server_request_context<'a>(user: &'a UserInfo, manager: &str) -> RequestContext<'a> {
     RequestContext::new(
         user,
         WriteOptions {
@@ -315,28 +322,28 @@ fn call<'a>(user: &'a UserInfo, manager: &str) -> RequestContext<'a> {
 }
 
 /// Updates an existing role or binding to the default policy.
-async fn reconcile(
+async fn reconcile_rbac_object(
     engine: &Engine,
     kind: &Arc<Kind>,
     existing: &Entry,
-    wanted: Value,
+    desired: Value,
 ) -> Result<(), ApiError> {
-    let user = UserInfo::server();
-    let call = call(&user, MANAGER);
+    let user = UserInfo::api_server();
+    let call = server_request_context(&user, MANAGER);
     let target = Target {
         kind,
         namespace: &existing.namespace,
         name: &existing.name,
     };
-    let result = match reconcile::plan(&existing.decode(), &wanted) {
+    let result = match reconcile::plan(&existing.decode(), &desired) {
         ReconcileAction::None => return Ok(()),
         ReconcileAction::Update(new) => {
-            Box::pin(engine.update(target, Part::Object, new, &call)).await
+            Box::pin(engine.update(target, WritablePart::Object, new, &call)).await
         }
         ReconcileAction::Recreate => {
             let options = DeleteOptions::default();
             Box::pin(engine.delete(target, &options, &call)).await?;
-            Box::pin(engine.create(kind, &existing.namespace, wanted, &call)).await
+            Box::pin(engine.create(kind, &existing.namespace, desired, &call)).await
         }
     };
     match result {
@@ -347,34 +354,34 @@ async fn reconcile(
 }
 
 /// Creates the object unless it exists.
-async fn ensure(engine: &Engine, wanted: BootstrapObject) -> Result<(), ApiError> {
+async fn ensure(engine: &Engine, desired: BootstrapObject) -> Result<(), ApiError> {
     let BootstrapObject {
         group,
         plural,
         namespace,
         mut object,
-    } = wanted;
+    } = desired;
     let kind = engine
         .kinds()
-        .stored(group, plural)
+        .storage_kind(group, plural)
         .expect("the resource is in the catalogue");
     object["apiVersion"] = kind.resource.api_version().into();
     object["kind"] = kind.resource.kind.into();
     kind.set_defaults(&mut object);
     match kind.cache.get(namespace, name(&object)) {
         Some(existing) if group == RBAC => {
-            return reconcile(engine, &kind, &existing, object).await;
+            return reconcile_rbac_object(engine, &kind, &existing, object).await;
         }
         Some(_) => return Ok(()),
         None => {}
     }
     let manager = if group == defaults::GROUP {
-        FLOW_MANAGER
+        FLOW_CONTROL_MANAGER
     } else {
         MANAGER
     };
-    let user = UserInfo::server();
-    let call = call(&user, manager);
+    let user = UserInfo::api_server();
+    let call = server_request_context(&user, manager);
     match Box::pin(engine.create(&kind, namespace, object, &call)).await {
         Err(e) if e.reason() != Reason::AlreadyExists => Err(e),
         _ => Ok(()),

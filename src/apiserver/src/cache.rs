@@ -15,23 +15,23 @@ use parking_lot::RwLock;
 use tokio::sync::mpsc;
 
 mod by_node;
+mod conversion_budget;
 mod entry;
 mod event;
 mod filter;
 mod follower;
-mod form_memory;
 mod forms;
 mod size;
-mod unmanaged;
+mod skip_managed_fields;
 mod watchers;
 
 use by_node::NodeIndex;
+pub(crate) use conversion_budget::ConversionMemoryBudget;
 pub(crate) use entry::Entry;
 pub(crate) use event::{Delivery, Event, EventKind};
 pub(crate) use filter::Filter;
 use filter::Scope;
 pub(crate) use follower::CacheFollower;
-pub(crate) use form_memory::ConversionMemoryBudget;
 pub(crate) use forms::{FormClaim, FormId};
 use watchers::Watchers;
 
@@ -39,9 +39,9 @@ use crate::keys;
 use kontiki_registry::SharedStrategy;
 
 /// Events that are kept for watches from an earlier revision; older revisions are answered with 410.
-pub(crate) const RING_EVENTS_MAX: usize = 4096;
+pub(crate) const RECENT_EVENTS_MAX: usize = 4096;
 /// Bytes of objects that the kept events may hold; beyond it the oldest are dropped first.
-pub(crate) const RING_BYTES_MAX: usize = 16 << 20;
+pub(crate) const RECENT_EVENT_BYTES_MAX: usize = 16 << 20;
 /// Events that are queued for one watcher. The watch ends when its queue is full, and the client starts a new one.
 pub(crate) const WATCHER_QUEUE_EVENTS_MAX: usize = 1024;
 
@@ -69,7 +69,7 @@ pub(crate) struct Subscription {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WatchStart {
     /// With the current objects, as `ADDED` events.
-    State,
+    InitialState,
     /// After this revision.
     After(u64),
 }
@@ -77,13 +77,13 @@ pub(crate) enum WatchStart {
 /// The cache of one resource.
 pub(crate) struct Cache {
     prefix: String,
-    shape: RwLock<Shape>,
+    entry_format: RwLock<EntryFormat>,
     follower: Option<Box<dyn CacheFollower>>,
     inner: RwLock<Inner>,
 }
 
 /// The strategy and form with which new entries are built. For custom resources they change with the CustomResourceDefinition.
-struct Shape {
+struct EntryFormat {
     strategy: SharedStrategy,
     /// The form in which custom resources are written; `None` for built-in kinds.
     form: Option<FormId>,
@@ -96,10 +96,10 @@ struct Inner {
     by_node: NodeIndex,
     revision: u64,
     /// The recent events, oldest first, for watches from an earlier revision.
-    ring: VecDeque<Arc<Event>>,
-    ring_bytes: usize,
+    recent_events: VecDeque<Arc<Event>>,
+    recent_event_bytes: usize,
     /// The cache has all events after this revision: that of the newest dropped event, or of the last reload.
-    ring_after: u64,
+    history_starts_after: u64,
     watchers: Watchers,
 }
 
@@ -110,14 +110,14 @@ impl Cache {
             entries: BTreeMap::new(),
             by_node: NodeIndex::default(),
             revision: 0,
-            ring: VecDeque::new(),
-            ring_bytes: 0,
-            ring_after: 0,
+            recent_events: VecDeque::new(),
+            recent_event_bytes: 0,
+            history_starts_after: 0,
             watchers: Watchers::default(),
         };
         Cache {
             prefix,
-            shape: RwLock::new(Shape {
+            entry_format: RwLock::new(EntryFormat {
                 strategy,
                 form: None,
             }),
@@ -133,9 +133,9 @@ impl Cache {
         revision: u64,
     ) -> Cache {
         let mut cache = Cache::new(prefix, strategy);
-        cache.shape.get_mut().form = Some(FormId::STORED);
+        cache.entry_format.get_mut().form = Some(FormId::STORED);
         let inner = cache.inner.get_mut();
-        (inner.revision, inner.ring_after) = (revision, revision);
+        (inner.revision, inner.history_starts_after) = (revision, revision);
         cache
     }
 
@@ -156,21 +156,30 @@ impl Cache {
     }
 
     /// Decodes a stored value. Values that cannot be read are logged and left out.
-    pub(crate) fn entry(&self, place: &str, stored: &[u8], revision: u64) -> Option<Entry> {
-        let shape = self.shape.read();
-        let form = shape.form.map(|_| FormId::STORED);
-        Entry::new(place, stored, revision, &*shape.strategy, form)
-            .map_err(|e| tracing::error!(prefix = self.prefix, place, error = %e, "an object in the store cannot be read"))
+    pub(crate) fn decode_entry(
+        &self,
+        object_key: &str,
+        stored: &[u8],
+        revision: u64,
+    ) -> Option<Entry> {
+        let format = self.entry_format.read();
+        let form = format.form.map(|_| FormId::STORED);
+        Entry::new(object_key, stored, revision, &*format.strategy, form)
+            .map_err(|e| tracing::error!(prefix = self.prefix, place = object_key, error = %e, "an object in the store cannot be read"))
             .ok()
     }
 
     /// The entry of a value from the store's state or history. An entry of the same revision is reused.
-    pub(crate) fn loaded_entry(&self, place: &str, kv: &KeyValue) -> Option<Arc<Entry>> {
-        let cached = self.inner.read().entries.get(place).cloned();
+    pub(crate) fn reuse_or_decode_entry(
+        &self,
+        object_key: &str,
+        kv: &KeyValue,
+    ) -> Option<Arc<Entry>> {
+        let cached = self.inner.read().entries.get(object_key).cloned();
         cached
             .filter(|e| e.revision == kv.mod_revision.0)
             .or_else(|| {
-                self.entry(place, &kv.value, kv.mod_revision.0)
+                self.decode_entry(object_key, &kv.value, kv.mod_revision.0)
                     .map(Arc::new)
             })
     }
@@ -183,17 +192,17 @@ impl Cache {
         let newest = entries.values().map(|e| e.revision).max().unwrap_or(0);
         let by_node = NodeIndex::new(entries.values());
         if let Some(f) = &self.follower {
-            f.replaced(&mut entries.values().map(|e| &**e));
+            f.on_reload(&mut entries.values().map(|e| &**e));
         }
         let mut inner = self.inner.write();
         let is_first_load = !std::mem::replace(&mut inner.loaded, true);
         inner.revision = if is_first_load { newest } else { revision };
-        inner.ring_after = revision;
-        inner.ring_bytes = 0;
+        inner.history_starts_after = revision;
+        inner.recent_event_bytes = 0;
         let old_state = (
             std::mem::replace(&mut inner.entries, entries),
             std::mem::replace(&mut inner.by_node, by_node),
-            std::mem::take(&mut inner.ring),
+            std::mem::take(&mut inner.recent_events),
         );
         let ended = inner.watchers.end_all();
         drop(inner);
@@ -212,25 +221,25 @@ impl Cache {
     /// Applies a changed CustomResourceDefinition: new entries get this form. Existing entries are converted on demand. All watches end, so
     /// that their clients restart them. Called in the thread that applies writes.
     pub(crate) fn set_form(&self, strategy: SharedStrategy, form: FormId) {
-        *self.shape.write() = Shape {
+        *self.entry_format.write() = EntryFormat {
             strategy,
             form: Some(form),
         };
         let mut inner = self.inner.write();
-        inner.ring.clear();
-        inner.ring_bytes = 0;
-        inner.ring_after = inner.ring_after.max(inner.revision);
+        inner.recent_events.clear();
+        inner.recent_event_bytes = 0;
+        inner.history_starts_after = inner.history_starts_after.max(inner.revision);
         inner.watchers.end_all();
     }
 
     /// Builds the event for a change from the store's history, which reaches further back than this cache's.
-    pub(crate) fn replayed(&self, change: &Change) -> Option<Arc<Event>> {
-        let (_, place) = keys::split(&change.key)?;
+    pub(crate) fn event_from_history(&self, change: &Change) -> Option<Arc<Event>> {
+        let (_, object_key) = keys::split(&change.key)?;
         let revision = change.revision.0;
         let old = change
             .previous
             .as_ref()
-            .and_then(|kv| self.entry(place, &kv.value, kv.mod_revision.0))
+            .and_then(|kv| self.decode_entry(object_key, &kv.value, kv.mod_revision.0))
             .map(Arc::new);
         let event = match &change.value {
             Some(stored) => {
@@ -239,10 +248,10 @@ impl Cache {
                 } else {
                     EventKind::Added
                 };
-                let shape = self.shape.read();
-                let form = shape.form.map(|_| FormId::STORED);
-                let shape = (&*shape.strategy, form);
-                Event::for_write(kind, place, stored, revision, old, shape).ok()?
+                let format = self.entry_format.read();
+                let form = format.form.map(|_| FormId::STORED);
+                let format = (&*format.strategy, form);
+                Event::for_write(kind, object_key, stored, revision, old, format).ok()?
             }
             None => Event::for_deletion(old?, revision),
         };
@@ -251,13 +260,13 @@ impl Cache {
 
     /// The revision after which this cache has all events.
     pub(crate) fn history_starts_after(&self) -> u64 {
-        self.inner.read().ring_after
+        self.inner.read().history_starts_after
     }
 
     /// Applies a change and sends it to the watchers.
-    pub(crate) fn apply(&self, place: &str, change: &Change) {
+    pub(crate) fn apply(&self, object_key: &str, change: &Change) {
         let revision = change.revision.0;
-        let old = self.inner.read().entries.get(place).cloned();
+        let old = self.inner.read().entries.get(object_key).cloned();
         let event = match &change.value {
             Some(stored) => {
                 let kind = if old.is_some() {
@@ -265,12 +274,12 @@ impl Cache {
                 } else {
                     EventKind::Added
                 };
-                let shape = self.shape.read();
-                let shape = (&*shape.strategy, shape.form);
-                match Event::for_write(kind, place, stored, revision, old, shape) {
+                let format = self.entry_format.read();
+                let format = (&*format.strategy, format.form);
+                match Event::for_write(kind, object_key, stored, revision, old, format) {
                     Ok(e) => e,
                     Err(e) => {
-                        tracing::error!(prefix = self.prefix, place, error = %e, "an object in the store cannot be read");
+                        tracing::error!(prefix = self.prefix, place = object_key, error = %e, "an object in the store cannot be read");
                         return;
                     }
                 }
@@ -282,13 +291,13 @@ impl Cache {
         };
         let event = Arc::new(event);
         if let Some(f) = &self.follower {
-            f.changed(place, event.new.as_deref());
+            f.on_change(object_key, event.new.as_deref());
         }
         let mut inner = self.inner.write();
-        inner.by_node.change(event.old.as_ref(), event.new.as_ref());
+        inner.by_node.update(event.old.as_ref(), event.new.as_ref());
         match &event.new {
-            Some(new) => drop(inner.entries.insert(place.into(), new.clone())),
-            None => drop(inner.entries.remove(place)),
+            Some(new) => drop(inner.entries.insert(object_key.into(), new.clone())),
+            None => drop(inner.entries.remove(object_key)),
         }
         inner.revision = revision;
         inner.watchers.dispatch(&event);
@@ -317,7 +326,7 @@ impl Cache {
     pub(crate) fn snapshot(&self, filter: &Filter) -> Snapshot {
         let inner = self.inner.read();
         Snapshot {
-            entries: inner.matching(filter),
+            entries: inner.matching_entries(filter),
             revision: inner.revision,
         }
     }
@@ -330,7 +339,7 @@ impl Cache {
 
     /// The number of watchers.
     #[cfg(test)]
-    fn watchers(&self) -> usize {
+    fn watcher_count(&self) -> usize {
         self.inner.read().watchers.len()
     }
 
@@ -339,26 +348,26 @@ impl Cache {
         self: &Arc<Self>,
         filter: Filter,
         start: WatchStart,
-        now: u64,
+        current_revision: u64,
     ) -> Result<Subscription, ApiError> {
         let mut inner = self.inner.write();
-        let revision = inner.revision.max(now);
+        let revision = inner.revision.max(current_revision);
         let backlog = match start {
-            WatchStart::State => inner
-                .matching(&filter)
+            WatchStart::InitialState => inner
+                .matching_entries(&filter)
                 .into_iter()
-                .map(Delivery::for_state)
+                .map(Delivery::for_initial_state)
                 .collect(),
-            WatchStart::After(after) if after < inner.ring_after => {
-                let oldest = inner.ring_after;
+            WatchStart::After(after) if after < inner.history_starts_after => {
+                let oldest = inner.history_starts_after;
                 return Err(ApiError::expired(format!(
                     "too old resource version: {after} ({oldest})"
                 )));
             }
             WatchStart::After(after) => {
-                let from = inner.ring.partition_point(|e| e.revision <= after);
+                let from = inner.recent_events.partition_point(|e| e.revision <= after);
                 inner
-                    .ring
+                    .recent_events
                     .range(from..)
                     .filter_map(|e| filter.delivery(e))
                     .collect()
@@ -381,18 +390,18 @@ impl Cache {
 }
 
 impl Inner {
-    fn matching(&self, filter: &Filter) -> Vec<Arc<Entry>> {
+    fn matching_entries(&self, filter: &Filter) -> Vec<Arc<Entry>> {
         let matches = |e: &Arc<Entry>| filter.matches(e);
-        if let Some(place) = filter.place() {
+        if let Some(object_key) = filter.single_object_key() {
             return self
                 .entries
-                .get(place.as_str())
+                .get(object_key.as_str())
                 .cloned()
                 .filter(matches)
                 .into_iter()
                 .collect();
         }
-        if let Scope::Node(node) = filter.scope() {
+        if let Scope::Node(node) = filter.index_scope() {
             let on_node = self.by_node.get(&node).iter().filter(|e| matches(e));
             let mut found: Vec<_> = on_node.cloned().collect();
             found.sort_by_cached_key(|e| keys::namespaced_name(&e.namespace, &e.name));
@@ -409,24 +418,24 @@ impl Inner {
         let prefix = format!("{}/", filter.namespace());
         self.entries
             .range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded))
-            .take_while(|(place, _)| place.starts_with(&prefix))
+            .take_while(|(object_key, _)| object_key.starts_with(&prefix))
             .filter(|(_, e)| matches(e))
             .map(|(_, e)| e.clone())
             .collect()
     }
 
     fn push_event(&mut self, event: Arc<Event>) {
-        self.ring_bytes += event.weight();
-        self.ring.push_back(event);
-        while self.ring.len() > RING_EVENTS_MAX
-            || (self.ring_bytes > RING_BYTES_MAX && self.ring.len() > 1)
+        self.recent_event_bytes += event.estimated_bytes();
+        self.recent_events.push_back(event);
+        while self.recent_events.len() > RECENT_EVENTS_MAX
+            || (self.recent_event_bytes > RECENT_EVENT_BYTES_MAX && self.recent_events.len() > 1)
         {
             let evicted = self
-                .ring
+                .recent_events
                 .pop_front()
                 .expect("a limit is exceeded, so there are events");
-            self.ring_bytes -= evicted.weight();
-            self.ring_after = evicted.revision;
+            self.recent_event_bytes -= evicted.estimated_bytes();
+            self.history_starts_after = evicted.revision;
         }
     }
 }

@@ -27,10 +27,10 @@ impl ClusterId {
         let Some(requested_id) = headers.get(CLUSTER_HEADER) else {
             return Ok(None);
         };
-        let own_id = self.get(engine);
-        match &own_id {
+        let local_id = self.get(engine);
+        match &local_id {
             _ if requested_id.is_empty() => {}
-            Some(own_id) if own_id == requested_id => {}
+            Some(local_id) if local_id == requested_id => {}
             Some(_) => {
                 let why = "the request reached a master of another cluster: the cluster IDs differ";
                 let mut e = ApiError::new(Reason::Unknown, why);
@@ -44,14 +44,14 @@ impl ClusterId {
                 return Err(e);
             }
         }
-        Ok(own_id)
+        Ok(local_id)
     }
 
     fn get(&self, engine: &Engine) -> Option<HeaderValue> {
         if let Some(id) = self.0.get() {
             return Some(id.clone());
         }
-        let namespaces = engine.kinds().stored("", "namespaces")?;
+        let namespaces = engine.kinds().storage_kind("", "namespaces")?;
         let system = namespaces.cache.get("", "kube-system")?;
         let id = HeaderValue::from_str(object::uid(&system.decode())).ok()?;
         Some(self.0.get_or_init(|| id).clone())

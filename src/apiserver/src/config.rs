@@ -11,7 +11,7 @@ use kontiki_pki::tls::ReloadableCertificate;
 
 use crate::admission::AdmissionConfiguration;
 use crate::audit::AuditConfig;
-use crate::endpoints::Endpoints;
+use crate::custom_endpoints::Endpoints;
 use crate::service_account_keys::ServiceAccountKeys;
 
 /// The configuration of an API server.
@@ -22,7 +22,7 @@ pub struct Config {
     /// The address under which clients in the cluster reach it: the endpoint of the Service `default/kubernetes`.
     pub advertise: IpAddr,
     /// The serving certificate. It can be replaced while the server runs.
-    pub serving: ReloadableCertificate,
+    pub serving_certificate: ReloadableCertificate,
     /// The CA whose client certificates are accepted.
     pub client_ca_pem: String,
     /// The key that signs the tokens of service accounts (PKCS #8; ECDSA P-256 or RSA).
@@ -35,8 +35,8 @@ pub struct Config {
     pub authentication_config: Option<PathBuf>,
     /// The credentials for kubelets. Without them logs and exec are refused.
     pub kubelet: Option<KubeletAccess>,
-    /// The client certificate for extension servers, with the name [`kontiki_pki::ca::FRONT_PROXY`].
-    pub front_proxy: ReloadableCertificate,
+    /// The client certificate for extension servers, with the name [`kontiki_pki::ca::FRONT_PROXY_COMMON_NAME`].
+    pub front_proxy_certificate: ReloadableCertificate,
     /// Whether a node that has opened a tunnel (a reverse connection) to this server is reached only through it, and not dialled directly.
     pub tunnels_only: bool,
     /// The ranges of the cluster IPs.
@@ -72,6 +72,6 @@ pub struct KubeletAccess {
 impl Config {
     /// The address of the Service `default/kubernetes`: the first of the primary service range.
     pub fn kubernetes_service_ip(&self) -> IpAddr {
-        kontiki_base::ip::nth(self.service_cidr.primary(), 1)
+        kontiki_base::ip::nth_address(self.service_cidr.primary(), 1)
     }
 }

@@ -34,9 +34,9 @@ pub(crate) struct ConnectionLimits {
     /// The maximum number of connections in total.
     pub(crate) total: usize,
     /// The maximum number of connections per address. Many clients can share an address behind a load balancer.
-    pub(crate) by_address: usize,
+    pub(crate) per_address: usize,
     /// The maximum number of connections per address that have not authenticated yet.
-    pub(crate) unauthenticated_by_address: usize,
+    pub(crate) unauthenticated_per_address: usize,
     /// How long a connection may stay unauthenticated before a new connection from the same address can evict it.
     pub(crate) authentication_time: Duration,
     /// How long a connection without requests stays open, as upstream.
@@ -49,8 +49,8 @@ impl Default for ConnectionLimits {
     fn default() -> ConnectionLimits {
         ConnectionLimits {
             total: 16_384,
-            by_address: 4096,
-            unauthenticated_by_address: 256,
+            per_address: 4096,
+            unauthenticated_per_address: 256,
             authentication_time: Duration::from_secs(3),
             idle_time: Duration::from_secs(90),
             read_time: Duration::from_secs(60),
@@ -64,9 +64,9 @@ impl ConnectionLimits {
         let mut limits = ConnectionLimits::default();
         if let Some(files) = open_files_max() {
             limits.total = limits.total.min(files / 2);
-            limits.by_address = limits.by_address.min(limits.total / 2);
-            let unauthenticated = &mut limits.unauthenticated_by_address;
-            *unauthenticated = (*unauthenticated).min(limits.by_address / 2);
+            limits.per_address = limits.per_address.min(limits.total / 2);
+            let unauthenticated = &mut limits.unauthenticated_per_address;
+            *unauthenticated = (*unauthenticated).min(limits.per_address / 2);
         }
         limits
     }
@@ -90,15 +90,15 @@ struct OverLimit;
 pub(crate) struct Connection {
     address: IpAddr,
     /// Closes the connection.
-    closed: CancellationToken,
+    close_token: CancellationToken,
     is_authenticated: AtomicBool,
-    requests: AtomicU32,
+    open_requests: AtomicU32,
     /// When the last request began or ended, in milliseconds since the start of the server.
-    active_ms: AtomicU64,
+    last_activity_ms: AtomicU64,
     /// When the first bytes of incomplete HTTP/1.1 headers arrived; 0 if there are none.
     headers_began_ms: AtomicU64,
     /// For each partly sent response, the time at which its last part was sent.
-    sending: Mutex<Vec<Weak<AtomicU64>>>,
+    last_send_times_ms: Mutex<Vec<Weak<AtomicU64>>>,
     started: Instant,
 }
 
@@ -130,7 +130,7 @@ impl Connections {
         address: IpAddr,
         server: &CancellationToken,
     ) -> Option<OpenConnection> {
-        let address = client_of(address);
+        let address = client_key(address);
         let mut by_address = self.by_address.lock();
         let Ok(connection_to_evict) = self.connection_to_evict(&by_address, address) else {
             self.over_limit.inc();
@@ -138,17 +138,17 @@ impl Connections {
         };
         if let Some(evicted) = connection_to_evict {
             self.over_limit.inc();
-            evicted.closed.cancel();
+            evicted.close_token.cancel();
             remove(&mut by_address, &evicted);
         }
         let connection = Arc::new(Connection {
             address,
-            closed: server.child_token(),
+            close_token: server.child_token(),
             is_authenticated: AtomicBool::new(false),
-            requests: AtomicU32::new(0),
-            active_ms: AtomicU64::new(now_ms(self.started)),
+            open_requests: AtomicU32::new(0),
+            last_activity_ms: AtomicU64::new(now_ms(self.started)),
             headers_began_ms: AtomicU64::new(0),
-            sending: Mutex::default(),
+            last_send_times_ms: Mutex::default(),
             started: self.started,
         });
         by_address
@@ -167,20 +167,24 @@ impl Connections {
         by_address: &HashMap<IpAddr, Vec<Arc<Connection>>>,
         address: IpAddr,
     ) -> Result<Option<Arc<Connection>>, OverLimit> {
-        let of_client = by_address.get(&address).map_or(&[][..], Vec::as_slice);
-        let unauthenticated = of_client.iter().filter(|c| !c.is_authenticated()).count();
+        let client_connections = by_address.get(&address).map_or(&[][..], Vec::as_slice);
+        let unauthenticated = client_connections
+            .iter()
+            .filter(|c| !c.is_authenticated())
+            .count();
         let total: usize = by_address.values().map(Vec::len).sum();
-        let candidate = if unauthenticated >= self.limits.unauthenticated_by_address {
+        let candidate = if unauthenticated >= self.limits.unauthenticated_per_address {
             let slow_before =
                 now_ms(self.started).saturating_sub(ms(self.limits.authentication_time));
-            let slow = of_client.iter();
-            let slow = slow.filter(|c| !c.is_authenticated() && c.active_ms() <= slow_before);
-            slow.min_by_key(|c| c.active_ms())
-        } else if of_client.len() >= self.limits.by_address {
-            best_to_evict(of_client).filter(|c| !c.is_in_use())
+            let slow = client_connections.iter();
+            let slow =
+                slow.filter(|c| !c.is_authenticated() && c.last_activity_ms() <= slow_before);
+            slow.min_by_key(|c| c.last_activity_ms())
+        } else if client_connections.len() >= self.limits.per_address {
+            best_to_evict(client_connections).filter(|c| !c.is_in_use())
         } else if total >= self.limits.total {
             let largest = by_address.values().max_by_key(|c| c.len());
-            let largest = largest.filter(|l| l.len() > of_client.len() + 1);
+            let largest = largest.filter(|l| l.len() > client_connections.len() + 1);
             largest.and_then(|l| best_to_evict(l))
         } else {
             return Ok(None);
@@ -196,17 +200,17 @@ impl Connections {
         let stalled = 1..now.saturating_sub(ms(HEADER_TIME_MAX));
         for connection in self.by_address.lock().values().flatten() {
             let is_stalled = stalled.contains(&connection.headers_began_ms.load(Ordering::Relaxed));
-            let is_idle = connection.requests.load(Ordering::Relaxed) == 0
-                && connection.active_ms() < idle_before;
+            let is_idle = connection.open_requests.load(Ordering::Relaxed) == 0
+                && connection.last_activity_ms() < idle_before;
             if is_idle || is_stalled || connection.has_unread_response(unread_before) {
-                connection.closed.cancel();
+                connection.close_token.cancel();
             }
         }
     }
 }
 
 /// The key under which a client is counted. IPv6 addresses are grouped by subnet, because one client controls a whole subnet.
-fn client_of(address: IpAddr) -> IpAddr {
+fn client_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => {
             let [a, b, c, d, ..] = v6.segments();
@@ -219,16 +223,16 @@ fn client_of(address: IpAddr) -> IpAddr {
 /// Returns the best candidate for eviction.
 fn best_to_evict(connections: &[Arc<Connection>]) -> Option<&Arc<Connection>> {
     let importance = |c: &&Arc<Connection>| {
-        let has_requests = c.requests.load(Ordering::Relaxed) > 0;
-        (c.is_authenticated(), has_requests, c.active_ms())
+        let has_requests = c.open_requests.load(Ordering::Relaxed) > 0;
+        (c.is_authenticated(), has_requests, c.last_activity_ms())
     };
     connections.iter().min_by_key(importance)
 }
 
 fn remove(by_address: &mut HashMap<IpAddr, Vec<Arc<Connection>>>, connection: &Arc<Connection>) {
-    if let Some(of_client) = by_address.get_mut(&connection.address) {
-        of_client.retain(|c| !Arc::ptr_eq(c, connection));
-        if of_client.is_empty() {
+    if let Some(client_connections) = by_address.get_mut(&connection.address) {
+        client_connections.retain(|c| !Arc::ptr_eq(c, connection));
+        if client_connections.is_empty() {
             by_address.remove(&connection.address);
         }
     }
@@ -249,15 +253,15 @@ impl Connection {
     }
 
     fn is_in_use(&self) -> bool {
-        self.is_authenticated() && self.requests.load(Ordering::Relaxed) > 0
+        self.is_authenticated() && self.open_requests.load(Ordering::Relaxed) > 0
     }
 
-    fn active_ms(&self) -> u64 {
-        self.active_ms.load(Ordering::Relaxed)
+    fn last_activity_ms(&self) -> u64 {
+        self.last_activity_ms.load(Ordering::Relaxed)
     }
 
-    fn note_activity(&self) {
-        self.active_ms
+    fn record_activity(&self) {
+        self.last_activity_ms
             .store(now_ms(self.started), Ordering::Relaxed);
     }
 
@@ -269,30 +273,30 @@ impl Connection {
     /// Bytes have arrived over HTTP/1.1. Between requests they begin the headers of the next one.
     pub(crate) fn record_bytes_received(&self) {
         let began = &self.headers_began_ms;
-        if self.requests.load(Ordering::Relaxed) == 0 && began.load(Ordering::Relaxed) == 0 {
+        if self.open_requests.load(Ordering::Relaxed) == 0 && began.load(Ordering::Relaxed) == 0 {
             began.store(now_ms(self.started), Ordering::Relaxed);
         }
     }
 
     /// Counts a request until the guard, or the body that it moves to, is dropped.
     pub(crate) fn begin_request(self: &Arc<Self>) -> OpenRequest {
-        self.requests.fetch_add(1, Ordering::Relaxed);
+        self.open_requests.fetch_add(1, Ordering::Relaxed);
         self.headers_began_ms.store(0, Ordering::Relaxed);
-        self.note_activity();
+        self.record_activity();
         OpenRequest(self.clone())
     }
 
     fn has_unread_response(&self, before: u64) -> bool {
-        let mut sending = self.sending.lock();
+        let mut sending = self.last_send_times_ms.lock();
         sending.retain(|s| s.strong_count() > 0);
         let times = sending.iter().filter_map(Weak::upgrade);
         let mut times = times.map(|t| t.load(Ordering::Relaxed));
         times.any(|t| t != 0 && t < before)
     }
 
-    fn begin_sending(&self) -> Arc<AtomicU64> {
+    fn track_response(&self) -> Arc<AtomicU64> {
         let time = Arc::new(AtomicU64::new(0));
-        let mut sending = self.sending.lock();
+        let mut sending = self.last_send_times_ms.lock();
         if sending.len() == sending.capacity() {
             sending.retain(|s| s.strong_count() > 0);
         }
@@ -308,8 +312,8 @@ impl OpenConnection {
     }
 
     /// A token that is cancelled when the connection must close.
-    pub(crate) fn closed(&self) -> &CancellationToken {
-        &self.connection.closed
+    pub(crate) fn close_token(&self) -> &CancellationToken {
+        &self.connection.close_token
     }
 }
 
@@ -325,19 +329,19 @@ pub(crate) struct OpenRequest(Arc<Connection>);
 
 impl OpenRequest {
     /// Wraps the response body, which keeps the request counted until it is dropped.
-    pub(crate) fn respond(self, body: Body) -> TrackedBody {
+    pub(crate) fn track_body(self, body: Body) -> TrackedBody {
         TrackedBody {
             body,
             request: self,
-            sent: None,
+            last_send_ms: None,
         }
     }
 }
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        self.0.requests.fetch_sub(1, Ordering::Relaxed);
-        self.0.note_activity();
+        self.0.open_requests.fetch_sub(1, Ordering::Relaxed);
+        self.0.record_activity();
     }
 }
 
@@ -346,7 +350,7 @@ pub(crate) struct TrackedBody {
     body: Body,
     request: OpenRequest,
     /// When the last part was sent, for responses with several parts.
-    sent: Option<Arc<AtomicU64>>,
+    last_send_ms: Option<Arc<AtomicU64>>,
 }
 
 impl http_body::Body for TrackedBody {
@@ -362,7 +366,9 @@ impl http_body::Body for TrackedBody {
         // The next part is only requested when the client has read this one. Watches and streams may pause.
         if this.body.is_finite() && !this.body.is_end_stream() {
             let connection = &this.request.0;
-            let sent = this.sent.get_or_insert_with(|| connection.begin_sending());
+            let sent = this
+                .last_send_ms
+                .get_or_insert_with(|| connection.track_response());
             sent.store(now_ms(connection.started), Ordering::Relaxed);
         }
         frame

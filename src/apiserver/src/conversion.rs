@@ -14,7 +14,7 @@ use std::sync::Arc;
 use kontiki_api::object::text;
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiextensions::Version;
-use kontiki_base::{CancellationToken, compute};
+use kontiki_base::{CancellationToken, run_cpu_bound};
 use kontiki_registry::CustomResource;
 use serde_json::Value;
 
@@ -36,7 +36,7 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 pub(crate) struct Converter {
     client: WebhookClient,
     services: ServiceReader,
-    memory: ConversionMemoryBudget,
+    memory_budget: ConversionMemoryBudget,
 }
 
 impl Converter {
@@ -53,7 +53,7 @@ impl Converter {
         Converter {
             client,
             services,
-            memory: ConversionMemoryBudget::default(),
+            memory_budget: ConversionMemoryBudget::default(),
         }
     }
 
@@ -66,7 +66,7 @@ impl Converter {
         kind: &Kind,
         mut entries: Vec<Arc<Entry>>,
     ) -> Result<Vec<Arc<Entry>>, ApiError> {
-        let Some((custom, form)) = kind.custom_form() else {
+        let Some((custom, form)) = kind.custom_resource_and_form() else {
             return Ok(entries);
         };
         let id = form.form_id(kind.resource.version);
@@ -74,21 +74,23 @@ impl Converter {
             return Ok(entries);
         }
         // The first pass waits for conversions that other requests have started. The second converts whatever is still missing.
-        for waits in [true, false] {
+        for waits_for_other_requests in [true, false] {
             let token = CancellationToken::new();
             let cancel_on_drop = token.clone().drop_guard();
-            let (mut granted, mut others) = (Vec::new(), Vec::new());
+            let (mut claimed, mut in_progress) = (Vec::new(), Vec::new());
             for (i, entry) in entries.iter_mut().enumerate() {
                 match entry.claim_form(id, &token) {
                     FormClaim::Ready(ready) => *entry = ready,
-                    FormClaim::InProgress(other) if waits => others.push(other),
-                    FormClaim::InProgress(_) | FormClaim::Granted => granted.push(i),
+                    FormClaim::InProgress(other) if waits_for_other_requests => {
+                        in_progress.push(other)
+                    }
+                    FormClaim::InProgress(_) | FormClaim::Granted => claimed.push(i),
                 }
             }
-            let mut rest = &granted[..];
+            let mut rest = &claimed[..];
             while !rest.is_empty() {
-                if !self.memory.has_room_to_convert() {
-                    return Err(too_large(kind));
+                if !self.memory_budget.has_room_to_convert() {
+                    return Err(memory_limit_error(kind));
                 }
                 let converted = self.convert_batch(&mut entries, rest, id, (custom, form));
                 rest = &rest[converted.await?..];
@@ -98,10 +100,10 @@ impl Converter {
                 }
             }
             drop(cancel_on_drop);
-            if others.is_empty() {
+            if in_progress.is_empty() {
                 break;
             }
-            for other in others {
+            for other in in_progress {
                 other.cancelled().await;
             }
         }
@@ -131,7 +133,7 @@ impl Converter {
         id: FormId,
         (custom, form): (&CustomResource, &ObjectForm),
     ) -> Result<usize, ApiError> {
-        let (mut objects, defaults): (Vec<Value>, Vec<_>) = compute(|| {
+        let (mut objects, defaults): (Vec<Value>, Vec<_>) = run_cpu_bound(|| {
             let mut bytes = 0;
             let decode = rest.iter().map_while(|i| {
                 let is_full = bytes > 0 && bytes + entries[*i].bytes().len() > BATCH_BYTES_MAX;
@@ -147,11 +149,12 @@ impl Converter {
         self.change_version(form, custom, custom.version(), &mut objects)
             .await?;
         let converted = objects.len();
-        compute(|| {
+        run_cpu_bound(|| {
             for ((i, object), defaults) in rest.iter().zip(objects).zip(defaults) {
-                let stored = stored::encode_with(&object, &defaults);
-                let entry = entries[*i].to_form((&object, &stored), id, custom, &self.memory);
-                entries[*i].cache_form(id, &entry, &self.memory);
+                let stored = stored::encode_with_defaults(&object, &defaults);
+                let entry =
+                    entries[*i].to_form((&object, &stored), id, custom, &self.memory_budget);
+                entries[*i].cache_form(id, &entry, &self.memory_budget);
                 entries[*i] = entry;
             }
         });
@@ -167,7 +170,10 @@ impl Converter {
         kind: &Kind,
         object: &'a Value,
     ) -> Result<Cow<'a, Value>, ApiError> {
-        let Some((custom, form)) = kind.custom_form().filter(|_| !kind.is_storage_version()) else {
+        let Some((custom, form)) = kind
+            .custom_resource_and_form()
+            .filter(|_| !kind.is_storage_version())
+        else {
             return Ok(Cow::Borrowed(object));
         };
         let storage = custom.definition().storage_version();
@@ -175,13 +181,13 @@ impl Converter {
         self.change_version(form, custom, storage, &mut objects)
             .await?;
         let [mut object] = objects;
-        storage.schema.default(&mut object);
+        storage.schema.apply_defaults(&mut object);
         Ok(Cow::Owned(object))
     }
 
     /// Decodes an object without waiting. If it needs a webhook and no request has converted it yet, it keeps its stored version.
     pub(crate) fn decode_without_webhook(&self, kind: &Kind, entry: &Arc<Entry>) -> Value {
-        let Some((custom, form)) = kind.custom_form() else {
+        let Some((custom, form)) = kind.custom_resource_and_form() else {
             return entry.decode();
         };
         let id = form.form_id(kind.resource.version);
@@ -194,20 +200,20 @@ impl Converter {
             return object;
         };
         let stored = stored::encode(&object);
-        let to_form = entry.to_form((&object, &stored), id, custom, &self.memory);
-        entry.cache_form(id, &to_form, &self.memory);
+        let converted = entry.to_form((&object, &stored), id, custom, &self.memory_budget);
+        entry.cache_form(id, &converted, &self.memory_budget);
         object
     }
 
-    /// [`Converter::to_version_of`] for code that cannot wait; `None` if only a webhook can convert the object.
+    /// [`Converter::convert_to_served_version`] for code that cannot wait; `None` if only a webhook can convert the object.
     pub(crate) fn convert_without_webhook(&self, kind: &Kind, object: &Value) -> Option<Value> {
-        let (custom, form) = kind.custom_form()?;
+        let (custom, form) = kind.custom_resource_and_form()?;
         let has_other_version = text(object, &["apiVersion"]) != kind.resource.api_version();
         if has_other_version && form.webhook.is_some() {
             return None;
         }
         let mut object = object.clone();
-        complete(&mut object, &kind.resource.api_version(), custom.version());
+        set_version_and_prune(&mut object, &kind.resource.api_version(), custom.version());
         Some(object)
     }
 
@@ -215,13 +221,16 @@ impl Converter {
     ///
     /// # Errors
     /// 500: a webhook has failed or its response is invalid.
-    pub(crate) async fn to_version_of(
+    pub(crate) async fn convert_to_served_version(
         &self,
         kind: &Kind,
         object: Value,
     ) -> Result<Value, ApiError> {
         let has_other_version = text(&object, &["apiVersion"]) != kind.resource.api_version();
-        let Some((custom, form)) = kind.custom_form().filter(|_| has_other_version) else {
+        let Some((custom, form)) = kind
+            .custom_resource_and_form()
+            .filter(|_| has_other_version)
+        else {
             return Ok(object);
         };
         let mut objects = [object];
@@ -240,19 +249,22 @@ impl Converter {
         objects: &mut [Value],
     ) -> Result<(), ApiError> {
         let api_version = format!("{}/{}", custom.definition().group, version.name);
-        let is_other = |object: &Value| text(object, &["apiVersion"]) != api_version;
+        let has_other_version = |object: &Value| text(object, &["apiVersion"]) != api_version;
         if let Some(webhook) = &form.webhook
-            && objects.iter().any(is_other)
+            && objects.iter().any(has_other_version)
         {
-            let others: Vec<&mut Value> = objects.iter_mut().filter(|o| is_other(o)).collect();
-            let converted = webhook.convert(&self.client, &self.services, others, &api_version);
+            let to_convert: Vec<&mut Value> = objects
+                .iter_mut()
+                .filter(|o| has_other_version(o))
+                .collect();
+            let converted = webhook.convert(&self.client, &self.services, to_convert, &api_version);
             // Upstream's error has no reason.
             let converted = converted.await;
             converted.map_err(|why| ApiError::new(Reason::Unknown, why))?;
         }
-        compute(|| {
+        run_cpu_bound(|| {
             for object in objects {
-                complete(object, &api_version, version);
+                set_version_and_prune(object, &api_version, version);
             }
         });
         Ok(())
@@ -260,13 +272,13 @@ impl Converter {
 }
 
 /// The last step of every conversion: sets the `apiVersion` and prunes the object.
-fn complete(object: &mut Value, api_version: &str, version: &Version) {
+fn set_version_and_prune(object: &mut Value, api_version: &str, version: &Version) {
     object["apiVersion"] = api_version.into();
     version.schema.prune(object);
 }
 
 /// The error for a request whose defaulted objects exceed the memory limit.
-fn too_large(kind: &Kind) -> ApiError {
+fn memory_limit_error(kind: &Kind) -> ApiError {
     let resource = kind.resource;
     let message = format!(
         "the defaults of {}.{} make its objects too large to convert all of them: request them with a limit",

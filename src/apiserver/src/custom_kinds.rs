@@ -20,7 +20,7 @@ use serde_json::Value;
 
 use crate::cache::{Cache, CacheFollower, Entry};
 use crate::keys;
-use crate::kind::{Kind, is_built_in};
+use crate::kind::{Kind, names_built_in_resource};
 use crate::object_form::ObjectForm;
 
 /// The verbs of custom resources, in upstream's order.
@@ -64,7 +64,7 @@ pub(crate) struct ServedGroup {
 /// A definition that is served.
 struct ServedDefinition {
     /// Hashes of the parts of the definition that affect the kinds.
-    source: DefinitionSource,
+    hashes: DefinitionHashes,
     /// Empty if the definition cannot be read.
     kinds: Vec<Arc<Kind>>,
     form: Option<Arc<ObjectForm>>,
@@ -72,14 +72,14 @@ struct ServedDefinition {
 
 /// The effect of a changed definition on the served kinds.
 enum Change {
-    None,
+    Unchanged,
     Served(ServedDefinition),
-    Gone,
+    Removed,
 }
 
 /// Hashes of the parts of a definition that affect its kinds; the definition itself is in the watch cache.
 #[derive(Clone, Copy, PartialEq)]
-struct DefinitionSource {
+struct DefinitionHashes {
     /// The hash of the parts that decide the *form* in which objects are served: the schemas without descriptions, and the conversion
     /// settings.
     form: u64,
@@ -88,17 +88,17 @@ struct DefinitionSource {
     status: u64,
 }
 
-impl DefinitionSource {
+impl DefinitionHashes {
     /// `None` if the definition is not established.
-    fn from_definition(definition: &Value) -> Option<DefinitionSource> {
+    fn from_definition(definition: &Value) -> Option<DefinitionHashes> {
         let accepted_names = object::get(definition, &["status", "acceptedNames"]);
         let deleted = object::get(definition, &["metadata", "deletionTimestamp"]);
         let is_established = names::is_condition_true(definition, "Established");
-        is_established.then(|| DefinitionSource {
+        is_established.then(|| DefinitionHashes {
             form: {
                 let mut hasher = DefaultHasher::new();
-                hash_form(&definition["spec"]["versions"], &mut hasher);
-                hash_form(&definition["spec"]["conversion"], &mut hasher);
+                hash_without_descriptions(&definition["spec"]["versions"], &mut hasher);
+                hash_without_descriptions(&definition["spec"]["conversion"], &mut hasher);
                 hasher.finish()
             },
             spec: hash(definition.get("spec")),
@@ -108,7 +108,7 @@ impl DefinitionSource {
 }
 
 /// Hashes a schema without its descriptions. A property may have the name `description`, too.
-fn hash_form(value: &Value, hasher: &mut DefaultHasher) {
+fn hash_without_descriptions(value: &Value, hasher: &mut DefaultHasher) {
     match value {
         Value::Object(fields) => {
             for (name, value) in fields {
@@ -117,13 +117,15 @@ fn hash_form(value: &Value, hasher: &mut DefaultHasher) {
                     (name, value).hash(hasher);
                 } else if name != "description" || !value.is_string() {
                     name.hash(hasher);
-                    hash_form(value, hasher);
+                    hash_without_descriptions(value, hasher);
                 }
             }
             '}'.hash(hasher);
         }
         Value::Array(items) => {
-            items.iter().for_each(|item| hash_form(item, hasher));
+            items
+                .iter()
+                .for_each(|item| hash_without_descriptions(item, hasher));
             ']'.hash(hasher);
         }
         other => other.hash(hasher),
@@ -159,7 +161,7 @@ impl CustomKinds {
             };
             let group = groups.entry(first.resource.group).or_default();
             group.kinds.extend(definition.kinds.iter().cloned());
-            group.fingerprint = hash((group.fingerprint, name, definition.source.spec));
+            group.fingerprint = hash((group.fingerprint, name, definition.hashes.spec));
         }
         groups
     }
@@ -177,7 +179,7 @@ impl CustomKinds {
     }
 
     /// Returns the cache of a custom resource, creating it for the first object or definition. A new cache has all events after `revision`.
-    pub(crate) fn cache(&self, prefix: &str, revision: u64) -> Arc<Cache> {
+    pub(crate) fn get_or_create_cache(&self, prefix: &str, revision: u64) -> Arc<Cache> {
         if let Some(cache) = self.inner.read().caches.get(prefix) {
             return cache.clone();
         }
@@ -201,32 +203,32 @@ impl CustomKinds {
     }
 
     /// Computes the effect of a definition's new state on the kinds; `None` means that it was deleted.
-    fn change(&self, name: &str, definition: Option<&Value>, revision: u64) -> Change {
-        let definition = definition.filter(|_| !is_built_in(name));
-        let source = definition.and_then(DefinitionSource::from_definition);
-        let (old_source, form) = {
+    fn plan_change(&self, name: &str, definition: Option<&Value>, revision: u64) -> Change {
+        let definition = definition.filter(|_| !names_built_in_resource(name));
+        let hashes = definition.and_then(DefinitionHashes::from_definition);
+        let (old_hashes, form) = {
             let inner = self.inner.read();
             let served = inner.definitions.get(name);
             (
-                served.map(|d| d.source),
+                served.map(|d| d.hashes),
                 served.and_then(|d| d.form.clone()),
             )
         };
-        let keeps_form = old_source.map(|b| b.form) == source.map(|s| s.form);
+        let keeps_form = old_hashes.map(|b| b.form) == hashes.map(|s| s.form);
         if let Some(form) = &form {
             // Revision 0 marks the form as obsolete.
             form.set_definition_revision(if keeps_form { revision } else { 0 });
         }
-        let (Some(definition), Some(source)) = (definition, source) else {
-            return old_source.map_or(Change::None, |_| Change::Gone);
+        let (Some(definition), Some(hashes)) = (definition, hashes) else {
+            return old_hashes.map_or(Change::Unchanged, |_| Change::Removed);
         };
-        if old_source == Some(source) {
-            return Change::None;
+        if old_hashes == Some(hashes) {
+            return Change::Unchanged;
         }
         let form = form.filter(|_| keeps_form);
         let (kinds, form) = match Definition::parse(definition) {
             Ok(definition) => {
-                let (kinds, form) = self.kinds_of(name, definition, revision, form);
+                let (kinds, form) = self.build_kinds(name, definition, revision, form);
                 (kinds, Some(form))
             }
             Err(e) => {
@@ -235,7 +237,7 @@ impl CustomKinds {
             }
         };
         Change::Served(ServedDefinition {
-            source,
+            hashes,
             kinds,
             form,
         })
@@ -244,8 +246,8 @@ impl CustomKinds {
     fn apply(&self, name: &str, change: Change) {
         let mut inner = self.inner.write();
         let replaced = match change {
-            Change::None => return,
-            Change::Gone => inner.definitions.remove(name),
+            Change::Unchanged => return,
+            Change::Removed => inner.definitions.remove(name),
             Change::Served(served) => {
                 for kind in &served.kinds {
                     let same_plural = inner.by_plural.entry(kind.resource.plural).or_default();
@@ -268,7 +270,7 @@ impl CustomKinds {
 
     /// Builds the kinds of the served versions. `form` is the previous one if the schemas and conversion settings are unchanged; with
     /// `None`, cached objects will be converted again.
-    fn kinds_of(
+    fn build_kinds(
         &self,
         name: &str,
         definition: Definition,
@@ -276,8 +278,8 @@ impl CustomKinds {
         form: Option<Arc<ObjectForm>>,
     ) -> (Vec<Arc<Kind>>, Arc<ObjectForm>) {
         let definition = Arc::new(definition);
-        let prefix = keys::resource(&definition.group, &definition.names.plural);
-        let cache = self.cache(&prefix, revision);
+        let prefix = keys::resource_prefix(&definition.group, &definition.names.plural);
+        let cache = self.get_or_create_cache(&prefix, revision);
         let versions = definition.versions.iter().enumerate();
         let per_version: Vec<_> = versions
             .map(|(i, version)| {
@@ -298,7 +300,7 @@ impl CustomKinds {
         let kinds = served.map(|(_, resource, strategy)| {
             Arc::new(Kind {
                 resource,
-                storage,
+                storage_resource: storage,
                 options: strategy.options(),
                 strategy: SharedStrategy::Custom(strategy.clone()),
                 cache: cache.clone(),
@@ -341,7 +343,7 @@ fn resource(definition: &Definition, version: &Version) -> &'static Resource {
 pub(crate) struct DefinitionFollower(pub(crate) Arc<CustomKinds>);
 
 impl CacheFollower for DefinitionFollower {
-    fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>) {
+    fn on_reload(&self, all: &mut dyn Iterator<Item = &Entry>) {
         let mut removed: Vec<Box<str>> = {
             let inner = self.0.inner.read();
             inner.definitions.keys().cloned().collect()
@@ -351,7 +353,7 @@ impl CacheFollower for DefinitionFollower {
         let threads = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let read = |entries: &[&Entry]| {
             for entry in entries {
-                self.changed(&entry.name, Some(entry));
+                self.on_change(&entry.name, Some(entry));
             }
         };
         thread::scope(|scope| {
@@ -362,15 +364,15 @@ impl CacheFollower for DefinitionFollower {
         let present: HashSet<&str> = all.iter().map(|entry| &*entry.name).collect();
         removed.retain(|name| !present.contains(&**name));
         for name in removed {
-            self.changed(&name, None);
+            self.on_change(&name, None);
         }
     }
 
-    fn changed(&self, place: &str, new: Option<&Entry>) {
+    fn on_change(&self, name: &str, new: Option<&Entry>) {
         let definition = new.map(Entry::decode);
         let revision = new.map_or(0, |e| e.revision);
-        let change = self.0.change(place, definition.as_ref(), revision);
-        self.0.apply(place, change);
+        let change = self.0.plan_change(name, definition.as_ref(), revision);
+        self.0.apply(name, change);
     }
 }
 
@@ -381,11 +383,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn descriptions_change_the_form_only_inside_defaults() {
+    fn descriptions_change_the_schema_hash_only_inside_defaults() {
         let form = |description: &str, default: &str| {
             let schema = json!({"description": description, "default": {"description": default}});
             let mut hasher = DefaultHasher::new();
-            hash_form(&schema, &mut hasher);
+            hash_without_descriptions(&schema, &mut hasher);
             hasher.finish()
         };
         assert_eq!(form("a", "x"), form("b", "x"));

@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::api_services::{Extension, METRICS, default_priority, metrics_resources};
+use crate::api_services::{Extension, METRICS_GROUP_VERSION, default_priority, metrics_resources};
 use crate::kind::Kind;
 use crate::served_kinds::ServedKinds;
 
@@ -87,7 +87,7 @@ impl Discovery {
         let resources = by_version
             .iter()
             .map(|((g, v), kinds)| ((*g, *v), resource_list(g, v, kinds)))
-            .chain(serves_metrics.then(|| (METRICS, metrics_resources())))
+            .chain(serves_metrics.then(|| (METRICS_GROUP_VERSION, metrics_resources())))
             .collect();
         let aggregate = |core: bool| {
             let items: Vec<Value> = groups
@@ -120,18 +120,18 @@ impl Discovery {
             .groups
             .iter()
             .filter(|(g, _)| !g.is_empty())
-            .map(|(g, v)| group(g, v))
+            .map(|(g, v)| api_group(g, v))
             .collect();
         json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
     }
 
     /// `/apis/{group}`.
     pub(crate) fn group(&self, name: &str) -> Option<Value> {
-        let (g, v) = self
+        let (group_name, v) = self
             .groups
             .iter()
-            .find(|(g, _)| *g == name && !g.is_empty())?;
-        let mut out = group(g, v);
+            .find(|(group_name, _)| *group_name == name && !group_name.is_empty())?;
+        let mut out = api_group(group_name, v);
         out["kind"] = "APIGroup".into();
         out["apiVersion"] = "v1".into();
         Some(out)
@@ -162,29 +162,30 @@ impl Discovery {
     }
 }
 
-fn group_version(g: &str, v: &str) -> String {
-    if g.is_empty() {
-        v.to_owned()
+fn group_version(group: &str, version: &str) -> String {
+    if group.is_empty() {
+        version.to_owned()
     } else {
-        format!("{g}/{v}")
+        format!("{group}/{version}")
     }
 }
 
-fn group(g: &str, versions: &[&str]) -> Value {
-    let version_entry = |v: &&str| json!({"groupVersion": group_version(g, v), "version": v});
-    json!({"name": g, "versions": versions.iter().map(version_entry).collect::<Vec<_>>(), "preferredVersion": version_entry(&versions[0])})
+fn api_group(group_name: &str, versions: &[&str]) -> Value {
+    let version_entry =
+        |v: &&str| json!({"groupVersion": group_version(group_name, v), "version": v});
+    json!({"name": group_name, "versions": versions.iter().map(version_entry).collect::<Vec<_>>(), "preferredVersion": version_entry(&versions[0])})
 }
 
 /// An opaque value that changes with the storage version: the first bytes of a hash over it.
 fn storage_version_hash(kind: &Kind) -> String {
-    let r = kind.storage;
+    let r = kind.storage_resource;
     let version = kind.options.storage_version_for_hash.unwrap_or(r.version);
     let text = format!("{}/{}/{}", r.group, version, r.kind);
     base64::engine::general_purpose::STANDARD.encode(&Sha256::digest(text)[..8])
 }
 
 /// The verbs in discovery, which has HTTP methods instead of `connect`.
-fn verbs(declared: &[&'static str], subresource: &str) -> Vec<&'static str> {
+fn discovery_verbs(declared: &[&'static str], subresource: &str) -> Vec<&'static str> {
     if !declared.contains(&"connect") {
         return declared.to_vec();
     }
@@ -194,7 +195,7 @@ fn verbs(declared: &[&'static str], subresource: &str) -> Vec<&'static str> {
     }
 }
 
-fn resource_list(g: &str, v: &str, kinds: &[&Arc<Kind>]) -> Value {
+fn resource_list(group: &str, version: &str, kinds: &[&Arc<Kind>]) -> Value {
     let mut out = Vec::new();
     for kind in kinds {
         let r = kind.resource;
@@ -203,7 +204,7 @@ fn resource_list(g: &str, v: &str, kinds: &[&Arc<Kind>]) -> Value {
         entry.insert("singularName".into(), r.singular.into());
         entry.insert("namespaced".into(), r.namespaced.into());
         entry.insert("kind".into(), r.kind.into());
-        entry.insert("verbs".into(), verbs(&r.verbs, "").into());
+        entry.insert("verbs".into(), discovery_verbs(&r.verbs, "").into());
         if !kind.options.short_names.is_empty() {
             entry.insert("shortNames".into(), kind.options.short_names.into());
         }
@@ -217,18 +218,17 @@ fn resource_list(g: &str, v: &str, kinds: &[&Arc<Kind>]) -> Value {
             );
         }
         out.push(Value::Object(entry));
-        out.extend(r.subresources.iter().map(|s| subresource(r, s)));
+        out.extend(r.subresources.iter().map(|s| subresource_entry(r, s)));
     }
-    let mut list =
-        json!({"kind": "APIResourceList", "groupVersion": group_version(g, v), "resources": out});
+    let mut list = json!({"kind": "APIResourceList", "groupVersion": group_version(group, version), "resources": out});
     // Upstream's list of the core group has no apiVersion.
-    if !g.is_empty() {
+    if !group.is_empty() {
         list["apiVersion"] = "v1".into();
     }
     list
 }
 
-fn subresource(resource: &Resource, s: &Subresource) -> Value {
+fn subresource_entry(resource: &Resource, s: &Subresource) -> Value {
     let mut entry = Map::new();
     entry.insert(
         "name".into(),
@@ -237,7 +237,7 @@ fn subresource(resource: &Resource, s: &Subresource) -> Value {
     entry.insert("singularName".into(), "".into());
     entry.insert("namespaced".into(), resource.namespaced.into());
     entry.insert("kind".into(), s.kind.into());
-    entry.insert("verbs".into(), verbs(&s.verbs, s.name).into());
+    entry.insert("verbs".into(), discovery_verbs(&s.verbs, s.name).into());
     if !s.version.is_empty() && (s.group, s.version) != (resource.group, resource.version) {
         if !s.group.is_empty() {
             entry.insert("group".into(), s.group.into());
@@ -248,7 +248,7 @@ fn subresource(resource: &Resource, s: &Subresource) -> Value {
 }
 
 fn aggregated_group(
-    g: &str,
+    group: &str,
     versions: &[&str],
     kinds: &BTreeMap<(&str, &str), Vec<&Arc<Kind>>>,
     extensions: &[Extension],
@@ -257,21 +257,21 @@ fn aggregated_group(
         .iter()
         .map(|v| {
             let mut extensions = extensions.iter();
-            let is_extension = |e: &&Extension| (e.service.group, e.service.version) == (g, *v);
+            let is_extension = |e: &&Extension| (e.service.group, e.service.version) == (group, *v);
             if let Some(extension) = extensions.find(is_extension) {
-                return extension.documents.discovery(v);
+                return extension.documents.to_aggregated_discovery(v);
             }
-            let resources: Vec<Value> = kinds[&(g, *v)]
+            let resources: Vec<Value> = kinds[&(group, *v)]
                 .iter()
                 .map(|k| aggregated_resource(k))
                 .collect();
             json!({"version": v, "resources": resources, "freshness": "Current"})
         })
         .collect();
-    let meta = if g.is_empty() {
+    let meta = if group.is_empty() {
         json!({})
     } else {
-        json!({"name": g})
+        json!({"name": group})
     };
     json!({"metadata": meta, "versions": versions})
 }
@@ -285,7 +285,7 @@ fn aggregated_resource(kind: &Kind) -> Value {
         "responseKind": response_kind("", "", resource.kind),
         "scope": if resource.namespaced { "Namespaced" } else { "Cluster" },
         "singularResource": resource.singular,
-        "verbs": verbs(&resource.verbs, ""),
+        "verbs": discovery_verbs(&resource.verbs, ""),
     });
     if !kind.options.short_names.is_empty() {
         out["shortNames"] = kind.options.short_names.into();
@@ -300,7 +300,7 @@ fn aggregated_resource(kind: &Kind) -> Value {
             .map(|s| {
                 let is_same_version = (s.group, s.version) == (resource.group, resource.version);
                 let (g, v) = if is_same_version { ("", "") } else { (s.group, s.version) };
-                json!({"subresource": s.name, "responseKind": response_kind(g, v, s.kind), "verbs": verbs(&s.verbs, s.name)})
+                json!({"subresource": s.name, "responseKind": response_kind(g, v, s.kind), "verbs": discovery_verbs(&s.verbs, s.name)})
             })
             .collect();
         out["subresources"] = subresources.into();

@@ -21,13 +21,13 @@ use kontiki_auth::serviceaccount::ServiceAccountTokens;
 use serde_json::Value;
 
 use crate::aggregator::Aggregator;
-use crate::api_services::{ApiService, METRICS};
+use crate::api_services::{ApiService, METRICS_GROUP_VERSION};
 use crate::audit::{Auditor, RequestAudit, ResponseObject};
 use crate::engine::{
-    DeleteResponseBody, Engine, List, ListOptions, Part, RequestContext, Target, Watch,
-    WatchOptions, Written,
+    DeleteResponseBody, Engine, List, ListOptions, RequestContext, Target, Watch, WatchOptions,
+    WritablePart, WriteResult,
 };
-use crate::flowcontrol::RequestAdmission;
+use crate::flowcontrol::FlowControlRequest;
 use crate::kind::Kind;
 use crate::negotiate::{self, AcceptedMediaType};
 use crate::options::{DeleteOptions, WriteOptions, WriteVerb};
@@ -80,7 +80,7 @@ pub(crate) enum RequestBody<'a> {
     Full(Bytes),
     /// An HTTP body. The request waits for its seats (its share of concurrency in API Priority and Fairness) only after the body has been
     /// read.
-    Incoming(&'a mut Incoming, &'a RequestAdmission),
+    Incoming(&'a mut Incoming, &'a FlowControlRequest),
 }
 
 /// The outcome of a request.
@@ -89,7 +89,7 @@ pub(crate) struct ResourceResponse {
     /// Warnings for the client; error responses have them, too.
     pub(crate) warnings: Vec<String>,
     /// The representation that the client accepts.
-    pub(crate) accepted: AcceptedMediaType,
+    pub(crate) accepted_media_type: AcceptedMediaType,
     /// The time spent waiting for webhooks.
     pub(crate) webhook_time: Duration,
 }
@@ -124,8 +124,8 @@ impl From<ApiError> for DispatchError {
 }
 
 impl From<DispatchError> for ApiError {
-    fn from(refusal: DispatchError) -> ApiError {
-        match refusal {
+    fn from(error: DispatchError) -> ApiError {
+        match error {
             DispatchError::UnknownGroup => resource_not_found(),
             DispatchError::Forbidden(e) | DispatchError::Other(e) => e,
         }
@@ -160,7 +160,7 @@ impl RequestBody<'_> {
         };
         admission.reserve_body(incoming.size_hint().exact())?;
         match Limited::new(incoming, BODY_BYTES_MAX).collect().await {
-            Ok(all) => admission.start().await.map(|()| all.to_bytes()),
+            Ok(all) => admission.wait_for_seats().await.map(|()| all.to_bytes()),
             Err(e) if e.is::<http_body_util::LengthLimitError>() => Err(ApiError::new(
                 Reason::RequestEntityTooLarge,
                 format!("Request entity too large: limit is {BODY_BYTES_MAX}"),
@@ -178,13 +178,13 @@ impl Dispatcher {
         let mut response = ResourceResponse {
             result: Err(DispatchError::UnknownGroup),
             warnings: Vec::new(),
-            accepted: AcceptedMediaType::JSON,
+            accepted_media_type: AcceptedMediaType::JSON,
             webhook_time: Duration::ZERO,
         };
         let audit = request.audit;
         response.result = self.run(request, &mut response).await;
         if let Some(audit) = audit {
-            note_result(audit, &response.result);
+            record_result_in_audit(audit, &response.result);
         }
         response
     }
@@ -202,18 +202,18 @@ impl Dispatcher {
         // Requests of this process itself are always served locally.
         let services = self.engine.kinds().api_services();
         let service = services.extension(&path.group, &path.version);
-        if let Some(service) = service.filter(|_| !request.user.is_server()) {
+        if let Some(service) = service.filter(|_| !request.user.is_api_server()) {
             return Ok(Reply::Extension(service));
         }
-        if (&*path.group, &*path.version) == METRICS {
+        if (&*path.group, &*path.version) == METRICS_GROUP_VERSION {
             if !matches!(verb, "get" | "list" | "watch") {
                 return Err(method_not_allowed().into());
             }
-            let answer = self
+            let metrics = self
                 .resource_metrics
-                .answer(path, verb, query, request.accept);
-            let (value, accepted) = answer.await?.ok_or_else(resource_not_found)?;
-            response.accepted = accepted;
+                .serve(path, verb, query, request.accept);
+            let (value, accepted) = metrics.await?.ok_or_else(resource_not_found)?;
+            response.accepted_media_type = accepted;
             return Ok(Reply::Value(StatusCode::OK, value));
         }
         let kind = self.find_kind(path)?;
@@ -226,13 +226,13 @@ impl Dispatcher {
         response
             .warnings
             .extend(kind.options.deprecation_warning.map(str::to_owned));
-        let is_stored =
-            path.subresource.is_empty() || Part::from_subresource(&path.subresource).is_some();
-        response.accepted = negotiate::negotiate(
+        let is_stored = path.subresource.is_empty()
+            || WritablePart::from_subresource(&path.subresource).is_some();
+        response.accepted_media_type = negotiate::negotiate(
             request.accept,
             query,
             is_stored && kind.is_stored() || path.subresource == "scale",
-            kind.custom().is_none(),
+            kind.custom_resource().is_none(),
         )?;
         let operation = Operation {
             engine: &self.engine,
@@ -242,14 +242,14 @@ impl Dispatcher {
             path,
             query,
             content_type: request.content_type,
-            accepted: response.accepted,
-            call: RequestContext::new(request.user, write_options(&request, verb)?)
-                .fenced(request.fence)
-                .audited(request.audit),
+            accepted_media_type: response.accepted_media_type,
+            context: RequestContext::new(request.user, write_options(&request, verb)?)
+                .with_fence(request.fence)
+                .with_audit(request.audit),
         };
         let reply = operation.run(verb, request.method, request.body).await;
-        response.webhook_time = operation.call.webhook_time();
-        let mut warnings = operation.call.take_warnings();
+        response.webhook_time = operation.context.webhook_time();
+        let mut warnings = operation.context.take_warnings();
         warnings.append(&mut response.warnings);
         response.warnings = warnings;
         Ok(reply?)
@@ -288,14 +288,15 @@ impl Dispatcher {
         let has_subresource =
             path.subresource.is_empty() || kind.resource.subresource(&path.subresource).is_some();
         // The path must have a namespace for a namespaced object, and none for a cluster-scoped one.
-        let is_misplaced = kind.resource.namespaced == path.namespace.is_empty()
+        let has_wrong_scope = kind.resource.namespaced == path.namespace.is_empty()
             && (!path.name.is_empty() || !kind.resource.namespaced);
-        let has_rest = path.subresource != "proxy" && !matches!(&*path.rest, "" | "/");
-        if kind.custom().is_some() && !has_subresource {
+        let has_trailing_path =
+            path.subresource != "proxy" && !matches!(&*path.trailing_path, "" | "/");
+        if kind.custom_resource().is_some() && !has_subresource {
             return Err(ApiError::not_found(kind.resource, &path.name).into());
         }
-        if !has_subresource || is_misplaced || has_rest {
-            return Err(match kind.custom() {
+        if !has_subresource || has_wrong_scope || has_trailing_path {
+            return Err(match kind.custom_resource() {
                 None => resource_not_found().into(),
                 Some(_) => DispatchError::UnknownGroup,
             });
@@ -304,7 +305,7 @@ impl Dispatcher {
     }
 }
 
-fn note_result(audit: &RequestAudit, result: &Result<Reply, DispatchError>) {
+fn record_result_in_audit(audit: &RequestAudit, result: &Result<Reply, DispatchError>) {
     match result {
         Ok(Reply::Object(code, kind, object)) => {
             audit.record_response(*code, || ResponseObject::stored(kind, object));
@@ -313,7 +314,7 @@ fn note_result(audit: &RequestAudit, result: &Result<Reply, DispatchError>) {
             ResponseObject::list(kind, list.revision, &list.entries)
         }),
         Ok(Reply::Value(code, value)) => audit.record_json_response(*code, value),
-        Ok(Reply::Watch(..) | Reply::Forward(_)) => audit.responded(StatusCode::OK),
+        Ok(Reply::Watch(..) | Reply::Forward(_)) => audit.record_status_code(StatusCode::OK),
         Err(DispatchError::Forbidden(e) | DispatchError::Other(e)) => audit.record_error(e),
         // No `Status` to record: an unknown group gets only a status code, and an extension server has not responded yet.
         Err(DispatchError::UnknownGroup) | Ok(Reply::Extension(_)) => {}
@@ -344,7 +345,11 @@ fn check_verb(
     if !(method_fits_path && has_verb && (is_read || !all_namespaces)) {
         return Err(method_not_allowed());
     }
-    if verb == "create" && kind.custom().is_some_and(|c| c.definition().is_terminating) {
+    if verb == "create"
+        && kind
+            .custom_resource()
+            .is_some_and(|c| c.definition().is_terminating)
+    {
         let message = "create not allowed while custom resource definition is terminating";
         return Err(ApiError::new(Reason::MethodNotAllowed, message));
     }
@@ -371,8 +376,8 @@ struct Operation<'a> {
     path: &'a ResourcePath,
     query: &'a Query,
     content_type: &'a str,
-    accepted: AcceptedMediaType,
-    call: RequestContext<'a>,
+    accepted_media_type: AcceptedMediaType,
+    context: RequestContext<'a>,
 }
 
 impl Operation<'_> {
@@ -382,7 +387,7 @@ impl Operation<'_> {
         method: &Method,
         body: RequestBody<'_>,
     ) -> Result<Reply, ApiError> {
-        let Some(part) = Part::from_subresource(&self.path.subresource) else {
+        let Some(part) = WritablePart::from_subresource(&self.path.subresource) else {
             return Box::pin(self.run_subresource(method, body)).await;
         };
         match verb {
@@ -397,7 +402,7 @@ impl Operation<'_> {
     async fn write(
         &self,
         verb: &str,
-        part: Part,
+        part: WritablePart,
         body: RequestBody<'_>,
     ) -> Result<Reply, ApiError> {
         match verb {
@@ -405,17 +410,21 @@ impl Operation<'_> {
             "update" => {
                 let object = self.read_object(body).await?;
                 let target = self.target();
-                self.written(self.engine.update(target, part, object, &self.call).await)
+                self.write_reply(
+                    self.engine
+                        .update(target, part, object, &self.context)
+                        .await,
+                )
             }
             "patch" => {
                 let (patch_type, _) = decode::patch_type(self.content_type)?;
                 decode::check_patch_type(self.kind, patch_type)?;
-                let validation = self.call.options.field_validation;
+                let validation = self.context.options.field_validation;
                 let body = self.read_body(body).await?;
                 let (patch, warnings) = decode::patch(patch_type, body, validation)?;
-                self.call.warn(warnings);
+                self.context.warn(warnings);
                 let target = self.target();
-                self.written(self.engine.patch(target, part, &patch, &self.call).await)
+                self.write_reply(self.engine.patch(target, part, &patch, &self.context).await)
             }
             "delete" => self.delete(body).await,
             _ => self.delete_collection(body).await,
@@ -430,7 +439,7 @@ impl Operation<'_> {
         }
     }
 
-    fn written(&self, result: Result<Written, ApiError>) -> Result<Reply, ApiError> {
+    fn write_reply(&self, result: Result<WriteResult, ApiError>) -> Result<Reply, ApiError> {
         let written = result?;
         let status = if written.created {
             StatusCode::CREATED
@@ -442,7 +451,7 @@ impl Operation<'_> {
 
     async fn read_body(&self, body: RequestBody<'_>) -> Result<Bytes, ApiError> {
         let bytes = body.read().await?;
-        if let Some(audit) = self.call.audit() {
+        if let Some(audit) = self.context.audit() {
             audit.record_request_body(self.content_type, &bytes);
         }
         Ok(bytes)
@@ -451,10 +460,10 @@ impl Operation<'_> {
     /// The object in the body, checked, defaulted and in the version in which it is stored.
     async fn read_object(&self, body: RequestBody<'_>) -> Result<Value, ApiError> {
         let bytes = self.read_body(body).await?;
-        let validation = self.call.options.field_validation;
+        let validation = self.context.options.field_validation;
         let (object, warnings) = decode::object(self.kind, self.content_type, &bytes, validation)?;
-        self.call.warn(warnings);
-        if let Some(audit) = self.call.audit() {
+        self.context.warn(warnings);
+        if let Some(audit) = self.context.audit() {
             audit.record_object_name(&object);
         }
         Ok(object)
@@ -473,7 +482,7 @@ impl Operation<'_> {
     async fn list(&self) -> Result<Reply, ApiError> {
         let options = ListOptions::from_query(self.query, self.kind)?;
         let include = self.query.get("includeObject");
-        if self.accepted.transform == negotiate::Transform::Table
+        if self.accepted_media_type.transform == negotiate::Transform::Table
             && !matches!(include, "" | "None" | "Metadata" | "Object")
         {
             return Err(ApiError::bad_request(format!(
@@ -490,11 +499,14 @@ impl Operation<'_> {
     async fn watch(&self) -> Result<Reply, ApiError> {
         let mut options = WatchOptions::from_query(self.query, self.kind)?;
         if !self.path.name.is_empty() {
-            options.fields.terms.push(kontiki_api::fields::Term {
-                field: "metadata.name".into(),
-                value: self.path.name.clone(),
-                negated: false,
-            });
+            options
+                .fields
+                .terms
+                .push(kontiki_api::field_selector::Term {
+                    field: "metadata.name".into(),
+                    value: self.path.name.clone(),
+                    negated: false,
+                });
         }
         let namespace = &self.path.namespace;
         let watch = self.engine.watch(self.kind, namespace, options).await?;
@@ -511,10 +523,12 @@ impl Operation<'_> {
                 tokens: self.tokens,
                 authenticator: self.authenticator,
             };
-            let (user, mut object) = (self.call.user, object);
+            let (user, mut object) = (self.context.user, object);
             self.engine
-                .set_unstored_metadata(self.kind, namespace, &mut object, &self.call)?;
-            let admitted = self.engine.admit_review(self.target(), object, &self.call);
+                .set_unstored_metadata(self.kind, namespace, &mut object, &self.context)?;
+            let admitted = self
+                .engine
+                .admit_review(self.target(), object, &self.context);
             let object = admitted.await?;
             let review = reviewer.review(resource, namespace, user, object, self.engine.now());
             let review = review.await?;
@@ -524,8 +538,8 @@ impl Operation<'_> {
             let pod = kontiki_api::object::name(&object).to_owned();
             return self.bind(&pod, &object).await;
         }
-        let call = &self.call;
-        self.written(self.engine.create(self.kind, namespace, object, call).await)
+        let call = &self.context;
+        self.write_reply(self.engine.create(self.kind, namespace, object, call).await)
     }
 
     /// The options of a deletion are in its body; without one, in the query.
@@ -541,14 +555,14 @@ impl Operation<'_> {
         let options = self.delete_options(&self.read_body(body).await?)?;
         let deleted = self
             .engine
-            .delete(self.target(), &options, &self.call)
+            .delete(self.target(), &options, &self.context)
             .await?;
-        let status = if !deleted.gone && options.orphan_dependents == Some(false) {
+        let status = if !deleted.is_removed && options.orphan_dependents == Some(false) {
             StatusCode::ACCEPTED
         } else {
             StatusCode::OK
         };
-        Ok(match deleted.answer {
+        Ok(match deleted.body {
             DeleteResponseBody::Object(object) => Reply::Object(status, self.kind.clone(), object),
             DeleteResponseBody::Status(v) => Reply::Value(status, v),
         })
@@ -561,7 +575,7 @@ impl Operation<'_> {
         let namespace = &self.path.namespace;
         let deleted = self
             .engine
-            .delete_collection(self.kind, namespace, selection, &options, &self.call)
+            .delete_collection(self.kind, namespace, selection, &options, &self.context)
             .await?;
         Ok(Reply::List(self.kind.clone(), deleted))
     }

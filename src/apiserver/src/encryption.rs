@@ -36,13 +36,13 @@ pub use status::{EncryptionStatus, KeyStatus};
 
 /// The prefixes of the keys of encrypted objects. Objects of a resource that is added here are encrypted when they are written
 /// again, at the latest by the next rotation of the key.
-const RESOURCES: &[&str] = &["/registry/core/secrets/"];
+const ENCRYPTED_PREFIXES: &[&str] = &["/registry/core/secrets/"];
 /// The maximum number of attempts of a write while the cluster's keys keep changing.
 const TRIES_MAX: usize = 8;
 
 /// Whether the objects under this storage key prefix are encrypted.
 pub(crate) fn is_resource_encrypted(prefix: &str) -> bool {
-    RESOURCES.contains(&prefix)
+    ENCRYPTED_PREFIXES.contains(&prefix)
 }
 
 /// The configuration of an [`EncryptedStore`] on one master.
@@ -52,7 +52,7 @@ pub struct EncryptionConfig {
     /// The file that gets a copy of the cluster's keys, for restoring snapshots.
     pub key_file: PathBuf,
     /// The member id of this master.
-    pub member: u64,
+    pub member_id: u64,
     /// The members of the cluster.
     pub masters: Arc<dyn Members>,
 }
@@ -63,9 +63,9 @@ pub struct EncryptedStore {
     keyring: Arc<Keyring>,
     config: EncryptionConfig,
     /// Notified when the store's record of the cluster's keys changes, or a master's entry that lists the keys in its key file.
-    changed: Arc<Notify>,
+    keys_changed: Arc<Notify>,
     /// Set if some master does not support encryption; the check is not repeated before this time.
-    unsupported_until: Mutex<Option<Instant>>,
+    next_support_check: Mutex<Option<Instant>>,
     /// Held while the file is written.
     file_lock: tokio::sync::Mutex<()>,
 }
@@ -86,15 +86,15 @@ impl EncryptedStore {
         config: EncryptionConfig,
         tasks: &Tasks,
     ) -> Result<Arc<EncryptedStore>, StartError> {
-        let masters_key = EncryptionKey::derive(&config.peer_ca_key_pem, "data at rest")?;
-        let keyring = Arc::new(Keyring::new(store.clone(), masters_key));
+        let key_encryption_key = EncryptionKey::derive(&config.peer_ca_key_pem, "data at rest")?;
+        let keyring = Arc::new(Keyring::new(store.clone(), key_encryption_key));
         keyring.reload()?;
         let encrypted = Arc::new(EncryptedStore {
             store,
             keyring,
             config,
-            changed: Arc::default(),
-            unsupported_until: Mutex::default(),
+            keys_changed: Arc::default(),
+            next_support_check: Mutex::default(),
             file_lock: tokio::sync::Mutex::default(),
         });
         encrypted.start_maintenance(tasks)?;
@@ -103,13 +103,13 @@ impl EncryptedStore {
 
     /// The key that encrypts what is written; `None` while a master of the cluster does not support encryption.
     pub fn newest_key(&self) -> Option<EncryptionKey> {
-        self.keyring.key(self.keyring.current().newest()?)
+        self.keyring.key(self.keyring.current().newest_key_id()?)
     }
 
     /// The keys for a write.
     async fn keys_for_writing(&self) -> Result<Arc<CurrentKeys>, StoreError> {
         let current = self.keyring.current();
-        let until = *self.unsupported_until.lock();
+        let until = *self.next_support_check.lock();
         if current.revision > Revision::ZERO || until.is_some_and(|until| Instant::now() < until) {
             return Ok(current);
         }
@@ -129,7 +129,7 @@ impl EncryptedStore {
         };
         for op in &mut txn.ops {
             if let Op::Put { key, value, .. } = op
-                && is_encrypted_place(key)
+                && has_encrypted_prefix(key)
             {
                 let encrypted = data_key.encrypt(key, value);
                 let encrypted = encrypted.map_err(|e| StoreError::Unavailable {
@@ -146,12 +146,14 @@ impl EncryptedStore {
 }
 
 /// Whether values under this storage key are to be encrypted.
-fn is_encrypted_place(key: &[u8]) -> bool {
-    RESOURCES.iter().any(|r| key.starts_with(r.as_bytes()))
+fn has_encrypted_prefix(key: &[u8]) -> bool {
+    ENCRYPTED_PREFIXES
+        .iter()
+        .any(|r| key.starts_with(r.as_bytes()))
 }
 
 /// Whether a change has an encrypted value.
-fn is_encrypted(change: &Change) -> bool {
+fn has_encrypted_value(change: &Change) -> bool {
     let previous = change.previous.as_ref().map(|kv| &kv.value);
     let mut values = change.value.iter().chain(previous);
     values.any(|v| value::is_encrypted(v))
@@ -159,7 +161,7 @@ fn is_encrypted(change: &Change) -> bool {
 
 impl Keyring {
     /// Decrypts a stored value. A value that cannot be decrypted is returned unchanged; no reader can mistake it for an object.
-    fn plain(&self, key: &[u8], value: &Bytes) -> Bytes {
+    fn decrypt_or_keep(&self, key: &[u8], value: &Bytes) -> Bytes {
         if !value::is_encrypted(value) || !key.starts_with(keys::ROOT.as_bytes()) {
             return value.clone();
         }
@@ -169,23 +171,23 @@ impl Keyring {
         })
     }
 
-    fn plain_kv(&self, mut kv: KeyValue) -> KeyValue {
-        kv.value = self.plain(&kv.key, &kv.value);
+    fn decrypt_kv(&self, mut kv: KeyValue) -> KeyValue {
+        kv.value = self.decrypt_or_keep(&kv.key, &kv.value);
         kv
     }
 
-    fn plain_change(&self, change: &Arc<Change>) -> Arc<Change> {
-        if !is_encrypted(change) {
+    fn decrypt_change(&self, change: &Arc<Change>) -> Arc<Change> {
+        if !has_encrypted_value(change) {
             return change.clone();
         }
         let mut change = Change::clone(change);
         let value = change.value.as_ref();
-        change.value = value.map(|value| self.plain(&change.key, value));
-        change.previous = change.previous.map(|kv| self.plain_kv(kv));
+        change.value = value.map(|value| self.decrypt_or_keep(&change.key, value));
+        change.previous = change.previous.map(|kv| self.decrypt_kv(kv));
         Arc::new(change)
     }
 
-    fn plain_outcome(&self, outcome: TxnOutcome) -> TxnOutcome {
+    fn decrypt_outcome(&self, outcome: TxnOutcome) -> TxnOutcome {
         match outcome {
             TxnOutcome::PreconditionFailed {
                 index,
@@ -193,7 +195,7 @@ impl Keyring {
                 revision,
             } => TxnOutcome::PreconditionFailed {
                 index,
-                current: current.map(|kv| self.plain_kv(kv)),
+                current: current.map(|kv| self.decrypt_kv(kv)),
                 revision,
             },
             committed @ TxnOutcome::Committed { .. } => committed,
@@ -204,10 +206,10 @@ impl Keyring {
 #[async_trait]
 impl Store for EncryptedStore {
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, StoreError> {
-        let is_encrypted = |op: &Op| matches!(op, Op::Put { key, .. } if is_encrypted_place(key));
+        let is_encrypted = |op: &Op| matches!(op, Op::Put { key, .. } if has_encrypted_prefix(key));
         if !txn.ops.iter().any(is_encrypted) {
             let outcome = self.store.txn(txn).await?;
-            return Ok(self.keyring.plain_outcome(outcome));
+            return Ok(self.keyring.decrypt_outcome(outcome));
         }
         for _ in 0..TRIES_MAX {
             let current = self.keys_for_writing().await?;
@@ -215,16 +217,18 @@ impl Store for EncryptedStore {
                 self.keyring.replace_data_key(&current)?;
                 continue;
             };
-            let last = encrypted.preconditions.len() - 1;
+            let keys_precondition_index = encrypted.preconditions.len() - 1;
             match self.store.txn(encrypted).await? {
-                TxnOutcome::PreconditionFailed { index, .. } if index == last => {
+                TxnOutcome::PreconditionFailed { index, .. }
+                    if index == keys_precondition_index =>
+                {
                     self.store.read_index().await?;
                     self.keyring.reload()?;
                 }
-                outcome => return Ok(self.keyring.plain_outcome(outcome)),
+                outcome => return Ok(self.keyring.decrypt_outcome(outcome)),
             }
         }
-        Err(keys_keep_changing())
+        Err(key_conflict_error())
     }
 
     async fn read_index(&self) -> Result<Revision, StoreError> {
@@ -241,7 +245,7 @@ impl Store for EncryptedStore {
 
     fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<KeyValue>, StoreError> {
         let kv = self.store.get(key, at)?;
-        Ok(kv.map(|kv| self.keyring.plain_kv(kv)))
+        Ok(kv.map(|kv| self.keyring.decrypt_kv(kv)))
     }
 
     fn range(
@@ -252,7 +256,7 @@ impl Store for EncryptedStore {
     ) -> Result<RangePage, StoreError> {
         let mut page = self.store.range(range, at, limit)?;
         let kvs = page.kvs.into_iter();
-        page.kvs = kvs.map(|kv| self.keyring.plain_kv(kv)).collect();
+        page.kvs = kvs.map(|kv| self.keyring.decrypt_kv(kv)).collect();
         Ok(page)
     }
 
@@ -264,7 +268,7 @@ impl Store for EncryptedStore {
     ) -> Result<ChangePage, StoreError> {
         let mut page = self.store.changes(range, from, to)?;
         let changes = page.changes.iter();
-        page.changes = changes.map(|c| self.keyring.plain_change(c)).collect();
+        page.changes = changes.map(|c| self.keyring.decrypt_change(c)).collect();
         Ok(page)
     }
 
@@ -295,7 +299,7 @@ impl Store for EncryptedStore {
     }
 }
 
-fn keys_keep_changing() -> StoreError {
+fn key_conflict_error() -> StoreError {
     StoreError::Unavailable {
         reason: "the cluster's encryption keys have changed during the write".into(),
     }

@@ -22,15 +22,15 @@ use crate::admission::{
 };
 use crate::audit::RequestAudit;
 use crate::cache::Entry;
+use crate::cache_feed::CacheFeed;
 use crate::conversion::Converter;
 use crate::encryption;
-use crate::feed::CacheFeed;
 use crate::keys;
 use crate::kind::Kind;
 use crate::metrics::ServerMetrics;
 use crate::options::WriteOptions;
 use crate::served_kinds::ServedKinds;
-pub(crate) use crate::store_error::unavailable;
+pub(crate) use crate::store_error::store_api_error;
 use crate::stored;
 use crate::webhook_client::WebhookClient;
 use kontiki_api::user::UserInfo;
@@ -41,6 +41,7 @@ use kontiki_registry::{Context, CustomResource, unsupported_warnings};
 
 mod admission;
 mod authorization;
+mod binding;
 mod create;
 mod delete;
 mod eviction;
@@ -48,21 +49,20 @@ pub(crate) mod fence;
 mod list;
 mod metadata;
 mod namespaces;
-mod part;
 mod patch;
-mod pods;
 mod read;
 mod scale;
 mod update;
 mod versions;
 mod watch;
+mod writable_part;
 mod write;
 
 pub(crate) use delete::DeleteResponseBody;
 pub(crate) use list::{List, ListOptions};
-pub(crate) use part::Part;
 pub(crate) use scale::SCALE;
 pub(crate) use watch::{Watch, WatchItem, WatchOptions};
+pub(crate) use writable_part::WritablePart;
 
 /// The largest object that is stored, in bytes; upstream's store refuses larger requests (`--max-request-bytes`).
 pub(crate) const OBJECT_BYTES_MAX: usize = 1_572_864;
@@ -122,7 +122,7 @@ impl<'a> RequestContext<'a> {
     }
 
     /// The admission request of a write, without name and objects.
-    fn admission<'b>(
+    fn admission_request<'b>(
         &'b self,
         operation: Operation,
         kind: &Kind,
@@ -138,13 +138,13 @@ impl<'a> RequestContext<'a> {
     }
 
     /// Makes the writes of this context conditional on the leader's fencing key.
-    pub(crate) fn fenced(mut self, fence: Option<u64>) -> RequestContext<'a> {
+    pub(crate) fn with_fence(mut self, fence: Option<u64>) -> RequestContext<'a> {
         self.fence = fence;
         self
     }
 
     /// The same context, with the audit of the request.
-    pub(crate) fn audited(mut self, audit: Option<&'a RequestAudit>) -> RequestContext<'a> {
+    pub(crate) fn with_audit(mut self, audit: Option<&'a RequestAudit>) -> RequestContext<'a> {
         self.audit = audit;
         self
     }
@@ -178,18 +178,28 @@ impl<'a> RequestContext<'a> {
     /// Adds warnings without duplicates. Those beyond [`WARNINGS_BYTES_MAX`] are left out, as upstream does it.
     pub(crate) fn warn(&self, warnings: Vec<String>) {
         let mut collected = self.warnings.lock();
-        let mut room = WARNINGS_BYTES_MAX.saturating_sub(collected.iter().map(String::len).sum());
+        let mut bytes_remaining =
+            WARNINGS_BYTES_MAX.saturating_sub(collected.iter().map(String::len).sum());
         for w in warnings {
-            if w.len() <= room && collected.len() < WARNINGS_MAX && !collected.contains(&w) {
-                room -= w.len();
+            if w.len() <= bytes_remaining
+                && collected.len() < WARNINGS_MAX
+                && !collected.contains(&w)
+            {
+                bytes_remaining -= w.len();
                 collected.push(w);
             }
         }
     }
 
     /// Warns about the written object. Components of this process do not read warnings.
-    fn warn_of(&self, kind: &Kind, subresource: &str, new: &Value, old: Option<&Value>) {
-        if self.user.is_server() {
+    fn add_object_warnings(
+        &self,
+        kind: &Kind,
+        subresource: &str,
+        new: &Value,
+        old: Option<&Value>,
+    ) {
+        if self.user.is_api_server() {
             return;
         }
         self.warn(unsupported_warnings(kind.resource, subresource, new));
@@ -216,7 +226,7 @@ pub(crate) struct Target<'a> {
 }
 
 /// The outcome of a write.
-pub(crate) struct Written {
+pub(crate) struct WriteResult {
     /// The object as it is stored or, in a dry run, would be.
     pub(crate) object: Bytes,
     /// Whether it was created.
@@ -237,13 +247,13 @@ pub(crate) struct Engine {
     /// Held while a Service is written, so that concurrent writes do not allocate the same addresses and ports.
     service_lock: tokio::sync::Mutex<()>,
     decoded_namespaces: namespaces::DecodedNamespaces,
-    replays: watch::WatchReplayer,
+    watch_replayer: watch::WatchReplayer,
     /// Counts the requests for bookmarks of the watches of this process.
     progress_requests: tokio::sync::watch::Sender<u64>,
 }
 
 impl Engine {
-    /// An engine over a store; its caches are empty until [`Engine::feed`] is registered.
+    /// An engine over a store; its caches are empty until [`Engine::cache_feed`] is registered.
     pub(crate) fn new(
         store: Arc<dyn Store>,
         clock: Arc<dyn Clock>,
@@ -257,7 +267,7 @@ impl Engine {
         let policies = Arc::new(AdmissionPolicies::default());
         let kinds = ServedKinds::new(&rbac, &webhooks, &policies);
         let cache = |group, plural| {
-            let kind = kinds.stored(group, plural);
+            let kind = kinds.storage_kind(group, plural);
             kind.expect("the resource is built in").cache.clone()
         };
         let converter = Converter::new(
@@ -266,7 +276,7 @@ impl Engine {
             cache("discovery.k8s.io", "endpointslices"),
         );
         Engine {
-            replays: watch::WatchReplayer::new(store.clone()),
+            watch_replayer: watch::WatchReplayer::new(store.clone()),
             store,
             kinds,
             converter: Arc::new(converter),
@@ -293,8 +303,8 @@ impl Engine {
     }
 
     /// The observer that fills the caches.
-    pub(crate) fn feed(&self) -> Arc<CacheFeed> {
-        let custom = self.kinds.custom().clone();
+    pub(crate) fn cache_feed(&self) -> Arc<CacheFeed> {
+        let custom = self.kinds.custom_kinds().clone();
         Arc::new(CacheFeed::new(self.kinds.built_in_caches(), custom))
     }
 
@@ -314,19 +324,19 @@ impl Engine {
     }
 
     /// Waits until the caches have all committed writes, and returns their revision.
-    async fn catch_up(&self) -> Result<u64, ApiError> {
+    async fn wait_for_read_index(&self) -> Result<u64, ApiError> {
         match tokio::time::timeout(READ_INDEX_TIME_MAX, self.store.read_index()).await {
-            Ok(r) => r.map(|r| r.0).map_err(|e| unavailable(&e)),
+            Ok(r) => r.map(|r| r.0).map_err(|e| store_api_error(&e)),
             Err(_) => {
                 let reason = format!("no quorum confirmed the read within {READ_INDEX_TIME_MAX:?}");
-                Err(unavailable(&StoreError::Unavailable { reason }))
+                Err(store_api_error(&StoreError::Unavailable { reason }))
             }
         }
     }
 
     /// Requests a bookmark from each in-process watch. Each bookmark will be at least at the returned revision.
     pub(crate) async fn request_progress(&self) -> Result<u64, ApiError> {
-        let revision = self.catch_up().await?;
+        let revision = self.wait_for_read_index().await?;
         self.progress_requests.send_modify(|n| *n += 1);
         Ok(revision)
     }
@@ -342,33 +352,36 @@ impl Engine {
     /// Whether an entry is the newest revision of its object. Rejected and no-op writes need this check, because they never reach the
     /// store, which would detect a stale entry.
     async fn is_latest(&self, target: Target<'_>, entry: &Entry) -> Result<bool, ApiError> {
-        self.catch_up().await?;
+        self.wait_for_read_index().await?;
         let cached = target.kind.cache.get(&entry.namespace, &entry.name);
         Ok(cached.is_some_and(|e| e.revision == entry.revision))
     }
 
     /// The object in the cache. A missing one is looked up again after the cache has applied all committed writes.
-    pub(crate) async fn current(&self, target: Target<'_>) -> Result<Arc<Entry>, ApiError> {
+    pub(crate) async fn get_cached_or_sync(
+        &self,
+        target: Target<'_>,
+    ) -> Result<Arc<Entry>, ApiError> {
         if target
             .kind
             .cache
             .get(target.namespace, target.name)
             .is_none()
         {
-            self.catch_up().await?;
+            self.wait_for_read_index().await?;
         }
-        self.cached(target).await
+        self.get_cached(target).await
     }
 
     /// The object in the cache, in the version of the request.
-    async fn cached(&self, target: Target<'_>) -> Result<Arc<Entry>, ApiError> {
+    async fn get_cached(&self, target: Target<'_>) -> Result<Arc<Entry>, ApiError> {
         let entry = target.kind.cache.get(target.namespace, target.name);
-        let entry = entry.ok_or_else(|| self.missing(target))?;
+        let entry = entry.ok_or_else(|| self.missing_object_error(target))?;
         self.converter.convert_one(target.kind, entry).await
     }
 
     /// The error for an object that is not in the cache: it does not exist, or it is stored and cannot be decrypted.
-    fn missing(&self, target: Target<'_>) -> ApiError {
+    fn missing_object_error(&self, target: Target<'_>) -> ApiError {
         let prefix = target.kind.cache.prefix();
         if encryption::is_resource_encrypted(prefix) {
             let key = keys::object(prefix, target.namespace, target.name);
@@ -381,7 +394,7 @@ impl Engine {
         ApiError::not_found(target.kind.resource, target.name)
     }
 
-    fn context<'a>(
+    fn strategy_context<'a>(
         &'a self,
         namespace: &'a str,
         subresource: &'a str,
@@ -402,8 +415,8 @@ impl Engine {
 /// Runs the validation of an object. Validation that can be slow runs so that it does not block other requests.
 fn run_validation<T>(kind: &Kind, validate: impl FnOnce() -> T) -> T {
     let has_rules = |c: &CustomResource| c.version().schema.has_rules();
-    if kind.options.has_costly_validation || kind.custom().is_some_and(has_rules) {
-        kontiki_base::compute(validate)
+    if kind.options.has_costly_validation || kind.custom_resource().is_some_and(has_rules) {
+        kontiki_base::run_cpu_bound(validate)
     } else {
         validate()
     }
@@ -412,7 +425,7 @@ fn run_validation<T>(kind: &Kind, validate: impl FnOnce() -> T) -> T {
 /// Strategies, admission and authorization read other objects from this master's caches.
 impl ObjectReader for Engine {
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value> {
-        let kind = self.kinds.stored(group, plural)?;
+        let kind = self.kinds.storage_kind(group, plural)?;
         let entry = kind.cache.get(namespace, name)?;
         Some(self.converter.decode_without_webhook(&kind, &entry))
     }
@@ -426,26 +439,26 @@ impl ObjectReader for Engine {
     ) -> Option<Value> {
         let entry = self
             .kinds
-            .stored(group, plural)?
+            .storage_kind(group, plural)?
             .cache
             .get(namespace, name)?;
         Some(entry.decode_metadata())
     }
 
-    fn each_in_namespace(
+    fn for_each_in_namespace(
         &self,
         group: &str,
         plural: &str,
         namespace: &str,
         visit: &mut dyn FnMut(&Value),
     ) {
-        self.each_in_namespace_while(group, plural, namespace, &mut |object| {
+        self.for_each_in_namespace_while(group, plural, namespace, &mut |object| {
             visit(object);
             true
         });
     }
 
-    fn each_in_namespace_while(
+    fn for_each_in_namespace_while(
         &self,
         group: &str,
         plural: &str,
@@ -453,7 +466,7 @@ impl ObjectReader for Engine {
         visit: &mut dyn FnMut(&Value) -> bool,
     ) -> usize {
         let filter = crate::cache::Filter::namespaced(namespace);
-        let Some(kind) = self.kinds.stored(group, plural) else {
+        let Some(kind) = self.kinds.storage_kind(group, plural) else {
             return 0;
         };
         let entries = kind.cache.snapshot(&filter).entries;
@@ -470,12 +483,15 @@ impl ObjectReader for Engine {
         node: &str,
         predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool,
     ) -> bool {
-        let pods = self.kinds.stored("", "pods").expect("pods are served");
+        let pods = self
+            .kinds
+            .storage_kind("", "pods")
+            .expect("pods are served");
         pods.cache.on_node(node).iter().any(|e| {
             predicate(&PodReferences {
                 namespace: &e.namespace,
                 name: &e.name,
-                uses: &e.uses,
+                reference_lines: &e.references,
             })
         })
     }
@@ -484,13 +500,13 @@ impl ObjectReader for Engine {
         i64::from(self.node_ports.0)..=i64::from(self.node_ports.1)
     }
 
-    fn each(&self, group: &str, plural: &str, visit: &mut dyn FnMut(&Value)) {
-        self.each_in_namespace(group, plural, "", visit);
+    fn for_each(&self, group: &str, plural: &str, visit: &mut dyn FnMut(&Value)) {
+        self.for_each_in_namespace(group, plural, "", visit);
     }
 }
 
 /// The resourceVersion of an object; 0 if it has none.
-fn stated_revision(value: &Value) -> Result<u64, ApiError> {
+fn parse_resource_version(value: &Value) -> Result<u64, ApiError> {
     match object::text(value, &["metadata", "resourceVersion"]) {
         "" | "0" => Ok(0),
         s => s.parse().map_err(|_| {

@@ -1,7 +1,7 @@
 //! API Priority and Fairness: each HTTP request takes seats (units of concurrency) of its priority level, waits for them in a queue, or is
 //! rejected.
 //!
-//! Entry points: [`FlowControl::admission`] for each request, and [`RequestAdmission::start`] before any expensive work.
+//! Entry points: [`FlowControl::classify`] for each request, and [`FlowControlRequest::wait_for_seats`] before any expensive work.
 //! `kontiki_flowcontrol` makes the decisions; no lock is held while a request waits. Components of this process bypass flow control. A body
 //! is read before its request takes seats, so that slow clients hold none.
 
@@ -49,7 +49,7 @@ const PRIORITY_LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-
 pub(crate) struct FlowControl {
     flows: RwLock<Arc<Flows>>,
     scheduler: Mutex<Scheduler<Arc<PendingRequest>>>,
-    bodies: Arc<BodyBudget>,
+    body_budget: Arc<BodyBudget>,
     metrics: FlowControlMetrics,
     started: Instant,
 }
@@ -93,7 +93,7 @@ impl FlowControl {
         let control = FlowControl {
             flows: RwLock::new(Arc::new(flows)),
             scheduler: Mutex::new(Scheduler::new(SEATS, levels)),
-            bodies: Arc::default(),
+            body_budget: Arc::default(),
             metrics,
             started: Instant::now(),
         };
@@ -107,18 +107,18 @@ impl FlowControl {
         let now = self.started.elapsed();
         self.scheduler.lock().configure(now, levels, &mut wake);
         let old = std::mem::replace(&mut *self.flows.write(), flows.clone());
-        for gone in old.flows.iter().filter(|f| !flows.has(f)) {
-            self.metrics.remove(&gone.schema);
+        for removed in old.flows.iter().filter(|f| !flows.has_same_labels(f)) {
+            self.metrics.remove_series(&removed.schema);
         }
         self.publish_limits();
     }
 
     /// Updates the metrics of the levels, and reclaims the seats of stalled clients.
-    fn maintain(&self) {
+    fn reclaim_seats_and_update_metrics(&self) {
         let now = self.started.elapsed();
         let mut scheduler = self.scheduler.lock();
-        scheduler.reclaim(now, SEAT_TIME_MAX, &mut wake);
-        for (level, seats) in scheduler.take_peaks() {
+        scheduler.reclaim_seats(now, SEAT_TIME_MAX, &mut wake);
+        for (level, seats) in scheduler.take_peak_demands() {
             self.metrics.set_peak(&level, seats);
         }
         drop(scheduler);
@@ -131,15 +131,15 @@ impl FlowControl {
     }
 
     /// Creates the flow control state of a request. `path` is its URL path, `seats` its estimated cost.
-    pub(crate) fn admission(
+    pub(crate) fn classify(
         self: &Arc<Self>,
         attributes: &RequestAttributes<'_>,
         path: &str,
         seats: u32,
-    ) -> RequestAdmission {
+    ) -> FlowControlRequest {
         let flows = self.flows.read().clone();
         let flow = flows.flows[flows.classifier.classify(attributes)].clone();
-        let distinguisher = flow.schema.flow(attributes);
+        let distinguisher = flow.schema.flow_distinguisher(attributes);
         let mut hasher = DefaultHasher::new();
         (&*flow.schema.name, distinguisher).hash(&mut hasher);
         let request = PendingRequest {
@@ -150,56 +150,64 @@ impl FlowControl {
             started: Notify::new(),
             flow,
         };
-        RequestAdmission {
+        FlowControlRequest {
             control: self.clone(),
             request: Arc::new(request),
             flow_hash: hasher.finish(),
             seats,
             outcome: OnceLock::new(),
-            waited: OnceLock::new(),
+            wait_time: OnceLock::new(),
             body: OnceLock::new(),
         }
     }
 
-    async fn acquire(self: &Arc<Self>, admission: &RequestAdmission) -> Result<Seats, Rejection> {
-        let request = &admission.request;
+    async fn acquire(
+        self: &Arc<Self>,
+        flow_request: &FlowControlRequest,
+    ) -> Result<Seats, Rejection> {
+        let request = &flow_request.request;
         let series = &request.flow.series;
-        let arrival = self.scheduler.lock().arrive(
+        let arrival = self.scheduler.lock().admit(
             self.started.elapsed(),
-            &request.flow.schema.level,
-            admission.flow_hash,
-            admission.seats,
+            &request.flow.schema.level_name,
+            flow_request.flow_hash,
+            flow_request.seats,
             request.clone(),
         );
         let arrival = match arrival {
             Ok(arrival) => arrival,
             Err(rejection) => {
-                self.metrics.reject(&request.flow.schema, rejection.reason);
+                self.metrics
+                    .record_rejection(&request.flow.schema, rejection.reason);
                 return Err(rejection);
             }
         };
         // From here on, dropping the future (when the client disconnects) removes the request from its queue.
-        let held = HeldTicket {
+        let guard = TicketGuard {
             control: self.clone(),
             ticket: arrival.ticket,
         };
         if !arrival.is_started {
-            let (waiting, since) = (series.wait(arrival.seats), Instant::now());
+            let (waiting, since) = (series.track_waiting(arrival.seats), Instant::now());
             let started = tokio::time::timeout(WAIT_TIME_MAX, request.started.notified()).await;
-            admission.waited.get_or_init(|| since.elapsed());
+            flow_request.wait_time.get_or_init(|| since.elapsed());
             if started.is_err() {
                 let now = self.started.elapsed();
-                let rejection = self.scheduler.lock().time_out(now, &held.ticket, &mut wake);
+                let rejection = self
+                    .scheduler
+                    .lock()
+                    .time_out(now, &guard.ticket, &mut wake);
                 if let Some(rejection) = rejection {
-                    self.metrics.reject(&request.flow.schema, rejection.reason);
+                    self.metrics
+                        .record_rejection(&request.flow.schema, rejection.reason);
                     return Err(rejection);
                 }
             }
             waiting.has_started();
         }
         Ok(Seats {
-            _executing: series.execute(arrival.seats),
-            _held: held,
+            _executing: series.track_executing(arrival.seats),
+            _ticket: guard,
         })
     }
 }
@@ -214,7 +222,7 @@ impl Flows {
         let level_uids: HashMap<&str, &str> = levels.iter().map(|l| (&*l.name, &*l.uid)).collect();
         let header = |uid: &str| HeaderValue::from_str(uid).unwrap_or(HeaderValue::from_static(""));
         let flows = classifier.schemas().iter().map(|schema| {
-            let level_uid = level_uids.get(&*schema.level).copied();
+            let level_uid = level_uids.get(&*schema.level_name).copied();
             Arc::new(Flow {
                 schema: schema.clone(),
                 schema_uid: header(&schema.uid),
@@ -227,20 +235,20 @@ impl Flows {
     }
 
     /// Whether the metrics of this flow are still in use.
-    fn has(&self, flow: &Flow) -> bool {
-        let (name, level) = (&flow.schema.name, &flow.schema.level);
+    fn has_same_labels(&self, flow: &Flow) -> bool {
+        let (name, level) = (&flow.schema.name, &flow.schema.level_name);
         let mut flows = self.flows.iter();
-        flows.any(|f| f.schema.name == *name && f.schema.level == *level)
+        flows.any(|f| f.schema.name == *name && f.schema.level_name == *level)
     }
 }
 
 /// Ends a request in the scheduler when it is dropped.
-struct HeldTicket {
+struct TicketGuard {
     control: Arc<FlowControl>,
     ticket: Ticket,
 }
 
-impl Drop for HeldTicket {
+impl Drop for TicketGuard {
     fn drop(&mut self) {
         let now = self.control.started.elapsed();
         let mut scheduler = self.control.scheduler.lock();
@@ -251,11 +259,11 @@ impl Drop for HeldTicket {
 /// The seats of a running request. Dropping this releases them.
 pub(crate) struct Seats {
     _executing: metrics::Executing,
-    _held: HeldTicket,
+    _ticket: TicketGuard,
 }
 
 /// The flow control state of one request.
-pub(crate) struct RequestAdmission {
+pub(crate) struct FlowControlRequest {
     control: Arc<FlowControl>,
     request: Arc<PendingRequest>,
     flow_hash: u64,
@@ -263,17 +271,17 @@ pub(crate) struct RequestAdmission {
     /// The seats or the rejection. The seats are taken out when the request is forwarded to another server.
     outcome: OnceLock<Result<Mutex<Option<Seats>>, Rejection>>,
     /// How long it waited for its seats, if it did.
-    waited: OnceLock<Duration>,
+    wait_time: OnceLock<Duration>,
     body: OnceLock<BodyReservation>,
 }
 
-impl RequestAdmission {
+impl FlowControlRequest {
     /// Reserves memory for the body until the request ends. `length` is its `Content-Length`.
     ///
     /// # Errors
     /// The user has too many unfinished bodies.
     pub(crate) fn reserve_body(&self, length: Option<u64>) -> Result<(), ApiError> {
-        let reservation = self.control.bodies.reserve(&self.request.user, length);
+        let reservation = self.control.body_budget.reserve(&self.request.user, length);
         let reservation = reservation.ok_or_else(too_many_requests)?;
         // A request has one body.
         drop(self.body.set(reservation));
@@ -284,7 +292,7 @@ impl RequestAdmission {
     ///
     /// # Errors
     /// The request is rejected; [`Self::finish_response`] builds the 429 response.
-    pub(crate) async fn start(&self) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for_seats(&self) -> Result<(), ApiError> {
         if self.outcome.get().is_none() {
             let outcome = self.control.acquire(self).await;
             drop(self.outcome.set(outcome.map(|s| Mutex::new(Some(s)))));
@@ -296,17 +304,17 @@ impl RequestAdmission {
     }
 
     /// How long the request has waited for its seats.
-    pub(crate) fn waited(&self) -> Duration {
-        self.waited.get().copied().unwrap_or_default()
+    pub(crate) fn wait_time(&self) -> Duration {
+        self.wait_time.get().copied().unwrap_or_default()
     }
 
     /// Waits for the seats of a request that is forwarded to another server, and frees them at once: a server that hangs does not keep
     /// other requests from running.
     ///
     /// # Errors
-    /// As [`RequestAdmission::start`].
-    pub(crate) async fn delegate(&self) -> Result<(), ApiError> {
-        self.start().await?;
+    /// As [`FlowControlRequest::wait_for_seats`].
+    pub(crate) async fn wait_and_release_seats(&self) -> Result<(), ApiError> {
+        self.wait_for_seats().await?;
         if let Some(Ok(seats)) = self.outcome.get() {
             drop(seats.lock().take());
         }
@@ -314,7 +322,7 @@ impl RequestAdmission {
     }
 
     /// Completes the response: adds upstream's headers, and moves the seats into a body that is slow to send.
-    pub(crate) fn finish(self, mut response: Response<Body>) -> Response<Body> {
+    pub(crate) fn finish_response(self, mut response: Response<Body>) -> Response<Body> {
         match self.outcome.into_inner() {
             Some(Ok(seats)) => response.body_mut().hold_seats(seats.into_inner()),
             Some(Err(rejection)) => {

@@ -19,18 +19,18 @@ use crate::respond;
 
 /// The checks of `/healthz` and `/livez`, with upstream's names. `etcd` checks this master's own store. The last one always passes:
 /// components of this process call the API directly, without a loopback connection.
-const LIVE: [&str; 4] = ["ping", "log", "etcd", "loopback-serving-certificate"];
+const LIVENESS_CHECKS: [&str; 4] = ["ping", "log", "etcd", "loopback-serving-certificate"];
 /// The checks of `/readyz`.
-const READY: [&str; 6] = [
+const READINESS_CHECKS: [&str; 6] = [
     "ping",
     "log",
     "etcd-readiness",
     "informer-sync",
-    CONTROLLERS,
+    CONTROLLERS_CHECK,
     "shutdown",
 ];
 /// The names of upstream's post-start hooks, which all endpoints list as checks because scripts exclude some of them by name.
-const STARTED: [&str; 32] = [
+const POST_START_HOOKS: [&str; 32] = [
     "autoregister-completion",
     "poststarthook/aggregator-reload-proxy-client-cert",
     "poststarthook/apiservice-discovery-controller",
@@ -65,10 +65,10 @@ const STARTED: [&str; 32] = [
     "poststarthook/storage-readiness",
 ];
 /// Fails on a leader whose scheduler and controllers do not run.
-const CONTROLLERS: &str = "scheduler-and-controllers";
+const CONTROLLERS_CHECK: &str = "scheduler-and-controllers";
 
 /// How long the store may take to confirm its quorum. A server that waits longer is not ready.
-const CONFIRM_TIME_MAX: Duration = Duration::from_secs(2);
+const READ_INDEX_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The state of this server, as the checks report it.
 #[derive(Default)]
@@ -94,26 +94,26 @@ struct ResultLabels {
 
 /// The results of the checks, for `/metrics/slis`.
 struct CheckMetrics {
-    all: Metrics,
+    registry: Metrics,
     states: Family<CheckLabels, Gauge>,
     counts: Family<ResultLabels, Counter>,
 }
 
 impl Default for CheckMetrics {
     fn default() -> CheckMetrics {
-        let all = Metrics::default();
+        let registry = Metrics::default();
         CheckMetrics {
-            states: all.register(
+            states: registry.register(
                 "kubernetes_healthcheck",
                 "Whether a health check passes",
                 Family::default(),
             ),
-            counts: all.register(
+            counts: registry.register(
                 "kubernetes_healthchecks",
                 "Health checks by result",
                 Family::default(),
             ),
-            all,
+            registry,
         }
     }
 }
@@ -155,20 +155,20 @@ impl Health {
 /// The checks of an endpoint.
 fn checks(endpoint: &str) -> Vec<&'static str> {
     let specific: &[&str] = match endpoint {
-        "readyz" => &READY,
-        _ => &LIVE,
+        "readyz" => &READINESS_CHECKS,
+        _ => &LIVENESS_CHECKS,
     };
-    specific.iter().chain(&STARTED).copied().collect()
+    specific.iter().chain(&POST_START_HOOKS).copied().collect()
 }
 
 /// Runs a check of an endpoint, and records its result.
-async fn run(
+async fn run_and_record_check(
     endpoint: &'static str,
     check: &'static str,
     engine: &Engine,
     health: &Health,
 ) -> Result<(), String> {
-    let result = passes(check, engine, health).await;
+    let result = evaluate_check(check, engine, health).await;
     health.results.record(endpoint, check, result.is_ok());
     result
 }
@@ -178,26 +178,26 @@ pub(crate) async fn sli_metrics(engine: &Engine, health: &Health) -> String {
     for endpoint in ["livez", "readyz"] {
         for check in checks(endpoint) {
             // The result is recorded in the metrics.
-            drop(run(endpoint, check, engine, health).await);
+            drop(run_and_record_check(endpoint, check, engine, health).await);
         }
     }
-    health.results.all.encode()
+    health.results.registry.encode()
 }
 
-async fn passes(check: &str, engine: &Engine, health: &Health) -> Result<(), String> {
+async fn evaluate_check(check: &str, engine: &Engine, health: &Health) -> Result<(), String> {
     let (store, ready) = (engine.store(), health.is_ready());
     match check {
         // Checks only the local store: restarting this master would not restore a lost quorum.
         "etcd" => store.get(b"/", None).map(drop).map_err(|e| e.to_string()),
         "etcd-readiness" => {
-            match tokio::time::timeout(CONFIRM_TIME_MAX, store.read_index()).await {
+            match tokio::time::timeout(READ_INDEX_TIME_MAX, store.read_index()).await {
                 Ok(confirmed) => confirmed.map(drop).map_err(|e| e.to_string()),
                 Err(_) => Err(format!(
-                    "no quorum confirmed a read within {CONFIRM_TIME_MAX:?}"
+                    "no quorum confirmed a read within {READ_INDEX_TIME_MAX:?}"
                 )),
             }
         }
-        CONTROLLERS => health
+        CONTROLLERS_CHECK => health
             .controllers_failure
             .lock()
             .clone()
@@ -207,7 +207,7 @@ async fn passes(check: &str, engine: &Engine, health: &Health) -> Result<(), Str
         }
         "informer-sync" if !ready => Err("the caches are not filled yet".into()),
         // The bootstrap objects are created together.
-        hook if !ready && STARTED.contains(&hook) => Err("not finished".into()),
+        hook if !ready && POST_START_HOOKS.contains(&hook) => Err("not finished".into()),
         _ => Ok(()),
     }
 }
@@ -221,7 +221,7 @@ pub(crate) fn paths() -> impl Iterator<Item = String> {
 }
 
 /// Serves a health endpoint; `None` if the check does not exist.
-pub(crate) async fn answer(
+pub(crate) async fn serve(
     path: &str,
     query: &Query,
     engine: &Engine,
@@ -236,17 +236,19 @@ pub(crate) async fn answer(
     let all_checks = checks(endpoint);
     if let Some(requested) = parts.next() {
         let check = all_checks.into_iter().find(|c| *c == requested)?;
-        return Some(match run(endpoint, check, engine, health).await {
-            Ok(()) => {
-                let mut r = respond::text(StatusCode::OK, "ok");
-                r.headers_mut().remove("x-content-type-options");
-                r
-            }
-            Err(e) => respond::text(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                format!("internal server error: {e}\n"),
-            ),
-        });
+        return Some(
+            match run_and_record_check(endpoint, check, engine, health).await {
+                Ok(()) => {
+                    let mut r = respond::text(StatusCode::OK, "ok");
+                    r.headers_mut().remove("x-content-type-options");
+                    r
+                }
+                Err(e) => respond::text(
+                    StatusCode::INTERNAL_SERVER_ERROR,
+                    format!("internal server error: {e}\n"),
+                ),
+            },
+        );
     }
     let excluded: Vec<&str> = query.all("exclude").collect();
     let (mut lines, mut failed) = (String::new(), Vec::new());
@@ -255,7 +257,7 @@ pub(crate) async fn answer(
             lines.push_str(&format!("[+]{check} excluded: ok\n"));
             continue;
         }
-        match run(endpoint, check, engine, health).await {
+        match run_and_record_check(endpoint, check, engine, health).await {
             Ok(()) => lines.push_str(&format!("[+]{check} ok\n")),
             Err(e) => {
                 tracing::debug!(endpoint, check, error = e, "health check failed");

@@ -36,7 +36,7 @@ pub(crate) struct InProcessApi {
     /// `engine/fence.rs`). Their writes are rejected once another master has written that key.
     fence: Option<u64>,
     /// Feeds the watch cache for as long as it is held.
-    _observation: Arc<ObserverRegistration>,
+    _observer_registration: Arc<ObserverRegistration>,
 }
 
 impl InProcessApi {
@@ -47,14 +47,14 @@ impl InProcessApi {
     ) -> InProcessApi {
         InProcessApi {
             dispatcher,
-            user: UserInfo::server(),
+            user: UserInfo::api_server(),
             fence,
-            _observation: observation,
+            _observer_registration: observation,
         }
     }
 
     /// The audit of a request; `None` if it is not logged.
-    fn audit(
+    fn begin_audit(
         &self,
         method: &Method,
         path: &ResourcePath,
@@ -72,7 +72,7 @@ impl InProcessApi {
             source_ips: vec![Ipv4Addr::LOCALHOST.into()],
             user_agent: USER_AGENT.to_owned(),
             object: Some(ObjectReference::new(&attributes, &path.version)),
-            received: auditor.now(),
+            received_at: auditor.now(),
         })
     }
 
@@ -85,7 +85,7 @@ impl InProcessApi {
         content_type: &str,
         body: Bytes,
     ) -> Result<(Reply, Option<Arc<RequestAudit>>), CallError> {
-        let audit = self.audit(method, path, query);
+        let audit = self.begin_audit(method, path, query);
         let request = ResourceRequest {
             user: &self.user,
             method,
@@ -101,7 +101,7 @@ impl InProcessApi {
         let response = self.dispatcher.dispatch(request).await;
         match response.result {
             Ok(reply) => Ok((reply, audit)),
-            Err(refusal) => Err(call_error(refusal.into())),
+            Err(error) => Err(call_error(error.into())),
         }
     }
 
@@ -116,7 +116,7 @@ impl InProcessApi {
     }
 }
 
-fn collection(resource: &Resource, namespace: String) -> ResourcePath {
+fn collection_path(resource: &Resource, namespace: String) -> ResourcePath {
     ResourcePath::new(resource, namespace, String::new(), "")
 }
 
@@ -124,7 +124,7 @@ fn collection(resource: &Resource, namespace: String) -> ResourcePath {
 pub(crate) fn call_error(e: ApiError) -> CallError {
     let unavailable = |maybe_done| CallError::Unavailable {
         reason: e.to_string(),
-        maybe_done,
+        maybe_executed: maybe_done,
     };
     match e.reason() {
         Reason::ServiceUnavailable => unavailable(false),
@@ -175,11 +175,11 @@ impl Api for InProcessApi {
             request.name,
             request.subresource,
         );
-        if let Some(service) = self.extension(request.resource) {
+        if let Some(service) = self.extension_service(request.resource) {
             let uri = path.uri(&query);
-            let answer =
+            let response =
                 self.send_to_extension(&service, (method, &uri), content_type, request.body);
-            return answer.await;
+            return response.await;
         }
         let (reply, _) = self
             .dispatch(&method, &path, &query, content_type, request.body)
@@ -202,8 +202,8 @@ impl Api for InProcessApi {
         query.push(("limit", params.limit.to_string()));
         query.push(("continue", params.continue_token));
         let query = Query::from_pairs(query);
-        let path = collection(resource, params.namespace);
-        if let Some(service) = self.extension(resource) {
+        let path = collection_path(resource, params.namespace);
+        if let Some(service) = self.extension_service(resource) {
             return self.list_from_extension(&service, &path.uri(&query)).await;
         }
         let (Reply::List(kind, list), _) = self.read(&path, &query).await? else {
@@ -215,7 +215,7 @@ impl Api for InProcessApi {
                 .map(|e| kind.encode_served(e.bytes().clone()))
                 .collect(),
             resource_version: list.revision.to_string(),
-            continue_token: list.token,
+            continue_token: list.continue_token,
         })
     }
 
@@ -229,15 +229,15 @@ impl Api for InProcessApi {
         query.push(("allowWatchBookmarks", "true".into()));
         query.push(("resourceVersion", params.resource_version));
         let query = Query::from_pairs(query);
-        let path = collection(resource, params.namespace);
-        if let Some(service) = self.extension(resource) {
+        let path = collection_path(resource, params.namespace);
+        if let Some(service) = self.extension_service(resource) {
             return self.watch_extension(&service, &path.uri(&query)).await;
         }
         let (Reply::Watch(kind, watch), audit) = self.read(&path, &query).await? else {
             return Err(call_error(method_not_allowed()));
         };
         if let Some(audit) = &audit {
-            audit.started(StatusCode::OK);
+            audit.log_response_started(StatusCode::OK);
         }
         let start = (kind, watch, self.dispatcher.engine.progress_requests());
         let stream = futures::stream::unfold(start, |(kind, mut watch, mut requests)| async move {
@@ -269,14 +269,17 @@ impl Api for InProcessApi {
         Ok(stream.inspect(move |_| _ = &audit).boxed())
     }
 
-    async fn progress(&self) -> Result<u64, CallError> {
+    async fn request_watch_progress(&self) -> Result<u64, CallError> {
         let progress = self.dispatcher.engine.request_progress().await;
         progress.map_err(call_error)
     }
 
     fn extension_resources(&self) -> ExtensionResources {
         let services = self.dispatcher.engine.kinds().api_services();
-        let (resources, unknown) = services.resources();
-        ExtensionResources { resources, unknown }
+        let (resources, unknown) = services.extension_resources();
+        ExtensionResources {
+            resources,
+            undiscovered_group_versions: unknown,
+        }
     }
 }

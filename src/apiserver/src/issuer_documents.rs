@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kontiki_auth::authenticator::jwt::DocumentClient;
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use rustls_pki_types::ServerName;
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -19,7 +19,7 @@ use tokio_rustls::TlsConnector;
 /// The maximum size of a document.
 const BYTES_MAX: usize = 1 << 20;
 /// The port of HTTPS.
-const HTTPS: u16 = 443;
+const HTTPS_PORT: u16 = 443;
 
 /// Fetches documents. Each has a connection of its own, as they are rarely needed.
 pub(crate) struct HttpsDocumentClient {
@@ -42,15 +42,15 @@ impl HttpsDocumentClient {
             .filter(|_| uri.scheme_str() == Some("https"));
         let authority = authority.ok_or("not an https URL")?;
         let host = authority.host().trim_matches(['[', ']']);
-        let port = authority.port_u16().unwrap_or(HTTPS);
-        let config = crate::tls::client(ca_pem, &["http/1.1"]).map_err(|e| chain(&e))?;
+        let port = authority.port_u16().unwrap_or(HTTPS_PORT);
+        let config = crate::tls::client(ca_pem, &["http/1.1"]).map_err(|e| error_chain(&e))?;
         let server_name = ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
         let tcp = TcpStream::connect((host, port)).await;
         let tcp = tcp.map_err(|e| e.to_string())?;
         let tls = TlsConnector::from(Arc::new(config)).connect(server_name, tcp);
         let io = TokioIo::new(tls.await.map_err(|e| e.to_string())?);
 
-        let (mut sender, connection) = http1::handshake(io).await.map_err(|e| chain(&e))?;
+        let (mut sender, connection) = http1::handshake(io).await.map_err(|e| error_chain(&e))?;
         self.tasks
             .spawn_transient("connection to a token issuer", async move {
                 // A connection error is also reported by the request.
@@ -63,7 +63,7 @@ impl HttpsDocumentClient {
             .body(Empty::<Bytes>::new())
             .map_err(|e| e.to_string())?;
         let response = sender.send_request(request).await;
-        let response = response.map_err(|e| chain(&e))?;
+        let response = response.map_err(|e| error_chain(&e))?;
         if response.status() != StatusCode::OK {
             return Err(format!(
                 "the server responded with status {}",

@@ -10,7 +10,7 @@ pub(crate) const ROOT: &str = "/registry/";
 const CLAIMS: &str = "/claims/";
 
 /// The prefix of the keys that change with each new object of a resource in a namespace, for writes that depend on all of them.
-const ADDITIONS: &str = "/additions/";
+const CREATION_MARKERS: &str = "/additions/";
 
 /// The key that names the master whose scheduler and controllers may write (see `engine/fence.rs`). Its value is not an API object.
 pub(crate) const LEADER: &[u8] = b"/leader";
@@ -36,7 +36,7 @@ pub(crate) fn claim(prefix: &str, claim: &str) -> Bytes {
 /// The key that changes with each new object of this resource in a namespace.
 pub(crate) fn creation_marker((group, plural): (&str, &str), namespace: &str) -> Bytes {
     let group = group_segment(group);
-    Bytes::from(format!("{ADDITIONS}{group}/{plural}/{namespace}"))
+    Bytes::from(format!("{CREATION_MARKERS}{group}/{plural}/{namespace}"))
 }
 
 fn group_segment(group: &str) -> &str {
@@ -44,7 +44,7 @@ fn group_segment(group: &str) -> &str {
 }
 
 /// The prefix of a resource's keys.
-pub(crate) fn resource(group: &str, plural: &str) -> String {
+pub(crate) fn resource_prefix(group: &str, plural: &str) -> String {
     format!("{ROOT}{}/{plural}/", group_segment(group))
 }
 
@@ -73,8 +73,8 @@ pub(crate) fn split(key: &[u8]) -> Option<(&str, &str)> {
 }
 
 /// Splits the rest of a key into namespace and name.
-pub(crate) fn split_namespaced_name(place: &str) -> (&str, &str) {
-    place.split_once('/').unwrap_or(("", place))
+pub(crate) fn split_namespaced_name(object_key: &str) -> (&str, &str) {
+    object_key.split_once('/').unwrap_or(("", object_key))
 }
 
 #[cfg(test)]
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn keys_are_split_into_their_parts() {
-        let prefix = resource("", "pods");
+        let prefix = resource_prefix("", "pods");
         let key = object(&prefix, "ns", "a");
         assert_eq!(key, "/registry/core/pods/ns/a");
         assert_eq!(split(&key), Some(("/registry/core/pods/", "ns/a")));

@@ -22,7 +22,7 @@ pub(crate) fn built_in_resources() -> impl Iterator<Item = &'static Resource> {
 
 /// Whether a CustomResourceDefinition of this name (`PLURAL.GROUP`) describes a resource that is built in. Such a definition is not served
 /// and has no objects, because they would have the storage keys of the built-in resource.
-pub(crate) fn is_built_in(definition: &str) -> bool {
+pub(crate) fn names_built_in_resource(definition: &str) -> bool {
     let name = definition.split_once('.');
     built_in_resources().any(|r| name == Some((r.plural, r.group)))
 }
@@ -32,7 +32,7 @@ pub(crate) struct Kind {
     /// The version that is served.
     pub(crate) resource: &'static Resource,
     /// The version in which the objects are stored.
-    pub(crate) storage: &'static Resource,
+    pub(crate) storage_resource: &'static Resource,
     /// The kind's defaulting and validation hooks.
     pub(crate) strategy: SharedStrategy,
     /// The properties of the kind.
@@ -46,11 +46,11 @@ pub(crate) struct Kind {
 impl Kind {
     /// Whether objects are served as they are stored.
     pub(crate) fn is_storage_version(&self) -> bool {
-        std::ptr::eq(self.resource, self.storage)
+        std::ptr::eq(self.resource, self.storage_resource)
     }
 
     /// The custom resource; `None` for built-in kinds.
-    pub(crate) fn custom(&self) -> Option<&CustomResource> {
+    pub(crate) fn custom_resource(&self) -> Option<&CustomResource> {
         match &self.strategy {
             SharedStrategy::BuiltIn(_) => None,
             SharedStrategy::Custom(resource) => Some(resource),
@@ -58,19 +58,19 @@ impl Kind {
     }
 
     /// The custom resource with its `ObjectForm` (the schemas and conversion settings of its definition); `None` for built-in kinds.
-    pub(crate) fn custom_form(&self) -> Option<(&CustomResource, &ObjectForm)> {
-        Some((self.custom()?, self.form.as_deref()?))
+    pub(crate) fn custom_resource_and_form(&self) -> Option<(&CustomResource, &ObjectForm)> {
+        Some((self.custom_resource()?, self.form.as_deref()?))
     }
 
     /// Whether the engine has the objects in another version than the one that is served. Custom resources come from the engine in the
     /// version of the request, as it may take a webhook to convert them ([`crate::conversion`]).
     pub(crate) fn is_converted_when_served(&self) -> bool {
-        self.custom().is_none() && !self.is_storage_version()
+        self.custom_resource().is_none() && !self.is_storage_version()
     }
 
     /// The schema of the version that is served.
     pub(crate) fn schema(&self) -> &Schema {
-        match self.custom() {
+        match self.custom_resource() {
             None => schemas::for_resource(self.resource),
             Some(custom) => custom.version().schema.as_builtin_schema(),
         }
@@ -79,7 +79,7 @@ impl Kind {
     /// Converts an object of the engine to the version that is served.
     fn convert_to_served(&self, object: &mut Value) {
         if self.is_converted_when_served() {
-            convert(object, self.storage, self.resource);
+            convert(object, self.storage_resource, self.resource);
         }
     }
 
@@ -107,16 +107,16 @@ impl Kind {
 
     /// Converts an object from the served version to the engine's version, and applies all defaults.
     pub(crate) fn to_engine_version_with_defaults(&self, object: &mut Value) {
-        if self.custom().is_some() {
+        if self.custom_resource().is_some() {
             return self.strategy.default(object);
         }
-        convert(object, self.resource, self.storage);
+        convert(object, self.resource, self.storage_resource);
         self.set_defaults(object);
     }
 
     /// Sets the defaults of schema and strategy on a stored object of a built-in kind.
     pub(crate) fn set_defaults(&self, object: &mut Value) {
-        kontiki_schema::default(schemas::for_resource(self.storage), object);
+        kontiki_schema::default(schemas::for_resource(self.storage_resource), object);
         self.strategy.default(object);
     }
 

@@ -46,23 +46,23 @@ pub(crate) fn on_write(
         api_version: &api_version,
         subresource,
         now,
-        ignored: ignored.as_ref(),
-        versions,
+        ignored_fields: ignored.as_ref(),
+        other_version_changes: versions,
     };
     if kind.is_converted_when_served() {
         let old = old.map(|o| kind.to_served_version(o));
         let mut served = kind.to_served_version(new);
-        managed::on_write(kind.schema(), old.as_ref(), &mut served, &ctx);
+        managed::update_managed_fields(kind.schema(), old.as_ref(), &mut served, &ctx);
         let meta = map_mut(new, &["metadata"]);
         match served.pointer("/metadata/managedFields") {
             Some(m) => drop(meta.insert("managedFields".into(), m.clone())),
             None => drop(meta.remove("managedFields")),
         }
     } else {
-        managed::on_write(kind.schema(), old, new, &ctx);
+        managed::update_managed_fields(kind.schema(), old, new, &ctx);
     }
-    if kind.custom().is_none() {
-        drop_empty_lists(schemas::for_resource(kind.storage), new);
+    if kind.custom_resource().is_none() {
+        drop_empty_lists(schemas::for_resource(kind.storage_resource), new);
     }
 }
 
@@ -82,8 +82,8 @@ pub(crate) fn apply(
         api_version: &api_version,
         subresource,
         now,
-        ignored: ignored.as_ref(),
-        versions,
+        ignored_fields: ignored.as_ref(),
+        other_version_changes: versions,
     };
     let live = live.map(|l| kind.to_served_version(l));
     let mut applied = managed::apply(kind.schema(), live.as_ref(), config, &ctx, force).map_err(
@@ -105,13 +105,16 @@ pub(crate) fn apply(
         },
     )?;
     // Apply configurations lack the zero values of fields that upstream always serializes.
-    match kind.custom() {
+    match kind.custom_resource() {
         None => {
             kontiki_schema::check(kind.schema(), &mut applied, Strictness::Ignore)
                 .map_err(|e| ApiError::bad_request(e.to_string()))?;
         }
         Some(custom) => {
-            let (schema, expected) = (&custom.version().schema, schemas::expected(kind.resource));
+            let (schema, expected) = (
+                &custom.version().schema,
+                schemas::expected_gvk(kind.resource),
+            );
             kontiki_apiextensions::check_patched(
                 &mut applied,
                 schema,

@@ -15,7 +15,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, Resource};
-use kontiki_base::{CancellationToken, Tasks, chain};
+use kontiki_base::{CancellationToken, Tasks, error_chain};
 use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE};
 use kontiki_reconcile::{
     Api, CallError, Client, DeleteOptions, Informer, PatchKind, Selection, SharedInformerFactory,
@@ -33,13 +33,13 @@ pub use register::{Master, Registration};
 /// How often the endpoints are reconciled; changes of the Leases trigger it at once.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 /// The namespace of the Leases.
-const LEASES: &str = "kube-system";
+const LEASE_NAMESPACE: &str = "kube-system";
 /// The label of the Leases, and its value.
-const IDENTITY: (&str, &str) = ("apiserver.kubernetes.io/identity", "kube-apiserver");
+const IDENTITY_LABEL: (&str, &str) = ("apiserver.kubernetes.io/identity", "kube-apiserver");
 /// The annotation with the address of the master.
-const ADDRESS: &str = "kontiki.dev/address";
+const ADDRESS_ANNOTATION: &str = "kontiki.dev/address";
 /// The annotation with the member id of the master, in hex.
-const MEMBER: &str = "kontiki.dev/member";
+const MEMBER_ID_ANNOTATION: &str = "kontiki.dev/member";
 /// The namespace and name of the Service, its Endpoints and its EndpointSlice.
 const NAMESPACE: &str = "default";
 const NAME: &str = "kubernetes";
@@ -103,10 +103,10 @@ struct MasterInformers {
 }
 
 impl MasterInformers {
-    fn new(informers: &SharedInformerFactory, during: &CancellationToken) -> MasterInformers {
+    fn new(informers: &SharedInformerFactory, stop: &CancellationToken) -> MasterInformers {
         let leases = Selection {
-            namespace: LEASES.into(),
-            label_selector: format!("{}={}", IDENTITY.0, IDENTITY.1),
+            namespace: LEASE_NAMESPACE.into(),
+            label_selector: format!("{}={}", IDENTITY_LABEL.0, IDENTITY_LABEL.1),
             ..Selection::default()
         };
         let by_name = || Selection {
@@ -115,20 +115,20 @@ impl MasterInformers {
             ..Selection::default()
         };
         MasterInformers {
-            leases: informers.get(known::leases(), leases, during),
-            slices: informers.get(known::endpointslices(), by_name(), during),
-            endpoints: informers.get(known::endpoints(), by_name(), during),
+            leases: informers.get(known::leases(), leases, stop),
+            slices: informers.get(known::endpointslices(), by_name(), stop),
+            endpoints: informers.get(known::endpoints(), by_name(), stop),
         }
     }
 }
 
-/// Starts the informers of [`publish`], so that they are filled when this master becomes the leader.
+/// Starts the informers of [`start_endpoint_reconciler`], so that they are filled when this master becomes the leader.
 pub fn start_informers(informers: &SharedInformerFactory) {
     MasterInformers::new(informers, &CancellationToken::new());
 }
 
 /// Reconciles the endpoints of the Service `kubernetes` with the reachable masters. Runs on the leader until the tasks are stopped.
-pub fn publish(
+pub fn start_endpoint_reconciler(
     informers: &SharedInformerFactory,
     api: &Arc<dyn Api>,
     members: Arc<dyn Members>,
@@ -142,7 +142,7 @@ pub fn publish(
     let token = tasks.token().clone();
     let leading_since = Instant::now();
     tasks.spawn("masters", async move {
-        let reconcile_always = async {
+        let reconcile_loop = async {
             tokio::join!(
                 cached.leases.wait_for_sync(),
                 cached.slices.wait_for_sync(),
@@ -150,12 +150,12 @@ pub fn publish(
             );
             loop {
                 let view = LeaderView {
-                    contacts: members.last_contacts().await,
-                    leading_for: leading_since.elapsed(),
+                    last_contacts: members.last_contacts().await,
+                    time_as_leader: leading_since.elapsed(),
                 };
                 if let Err(e) = reconcile(&cached, &client, &view).await {
                     tracing::debug!(
-                        error = chain(&e),
+                        error = error_chain(&e),
                         "the endpoints of the Service kubernetes are not reconciled yet"
                     );
                 }
@@ -167,7 +167,7 @@ pub fn publish(
         };
         tokio::select! {
             () = token.cancelled() => {}
-            () = reconcile_always => {}
+            () = reconcile_loop => {}
         }
     });
 }
@@ -179,18 +179,20 @@ async fn reconcile(
     view: &LeaderView,
 ) -> Result<(), CallError> {
     let leases = cached.leases.list();
-    let registered: Vec<RegisteredMaster> = leases.iter().filter_map(|l| registered(l)).collect();
+    let registered: Vec<RegisteredMaster> =
+        leases.iter().filter_map(|l| master_from_lease(l)).collect();
     let slice = cached.slices.get(NAMESPACE, NAME);
-    let listed = slice.as_deref().map(listed).unwrap_or_default();
-    let plan = plan_masters(&registered, view, &listed);
+    let published = slice.as_deref().map(slice_addresses).unwrap_or_default();
+    let plan = plan_masters(&registered, view, &published);
     for lease in leases
         .iter()
         .filter(|l| plan.stale_leases.contains(&l.metadata.name))
     {
         let metadata = &lease.metadata;
-        let options = DeleteOptions::for_uid(&metadata.uid).at_revision(&metadata.resource_version);
+        let options =
+            DeleteOptions::for_uid(&metadata.uid).with_resource_version(&metadata.resource_version);
         match client
-            .delete(known::leases(), LEASES, &metadata.name, &options)
+            .delete(known::leases(), LEASE_NAMESPACE, &metadata.name, &options)
             .await
         {
             Err(e) if !e.is_not_found() && !e.is_conflict() => return Err(e),
@@ -203,19 +205,19 @@ async fn reconcile(
     // A slice has one family of addresses, and one list of ports for all of them.
     let fits_slice = |a: &&SocketAddr| a.is_ipv4() == first.is_ipv4() && a.port() == first.port();
     let addresses: Vec<SocketAddr> = plan.reachable.iter().filter(fits_slice).copied().collect();
-    if addresses.iter().copied().collect::<BTreeSet<_>>() != listed {
+    if addresses.iter().copied().collect::<BTreeSet<_>>() != published {
         // Done before the slice is written, because the old slice shows which addresses were masters.
-        let removed = listed.iter().filter(|a| !addresses.contains(a));
+        let removed = published.iter().filter(|a| !addresses.contains(a));
         update_cluster_info(client, removed, first).await?;
         let existing = slice.as_deref().map(|s| &s.metadata);
-        let answer = write(
+        let response = create_or_update(
             client,
             known::endpointslices(),
             existing,
             kubernetes_endpoint_slice(&addresses),
         )
         .await?;
-        cached.slices.observe_write(&answer);
+        cached.slices.observe_write(&response);
         let address_texts: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         tracing::info!(
             masters = address_texts.join(" "),
@@ -223,7 +225,7 @@ async fn reconcile(
         );
     }
     let endpoints = cached.endpoints.get(NAMESPACE, NAME);
-    let subsets = subsets(&addresses);
+    let subsets = endpoint_subsets(&addresses);
     if endpoints
         .as_deref()
         .is_none_or(|e| json!(e.subsets) != subsets)
@@ -231,8 +233,8 @@ async fn reconcile(
         let existing = endpoints.as_deref().map(|e| &e.metadata);
         let labels = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
         let body = json!({"metadata": {"name": NAME, "labels": labels}, "subsets": subsets});
-        let answer = write(client, known::endpoints(), existing, body).await?;
-        cached.endpoints.observe_write(&answer);
+        let response = create_or_update(client, known::endpoints(), existing, body).await?;
+        cached.endpoints.observe_write(&response);
     }
     Ok(())
 }
@@ -270,19 +272,19 @@ async fn update_cluster_info(
 }
 
 /// The master of a Lease; `None` if it has no address.
-fn registered(lease: &Lease) -> Option<RegisteredMaster> {
+fn master_from_lease(lease: &Lease) -> Option<RegisteredMaster> {
     let annotations = &lease.metadata.annotations;
     Some(RegisteredMaster {
-        lease: lease.metadata.name.clone(),
-        member: annotations
-            .get(MEMBER)
+        lease_name: lease.metadata.name.clone(),
+        member_id: annotations
+            .get(MEMBER_ID_ANNOTATION)
             .and_then(|id| u64::from_str_radix(id, 16).ok()),
-        address: annotations.get(ADDRESS)?.parse().ok()?,
+        address: annotations.get(ADDRESS_ANNOTATION)?.parse().ok()?,
     })
 }
 
 /// The addresses in an EndpointSlice.
-fn listed(slice: &Slice) -> BTreeSet<SocketAddr> {
+fn slice_addresses(slice: &Slice) -> BTreeSet<SocketAddr> {
     let port = slice.ports.iter().find_map(|p| p["port"].as_u64());
     let port = port.and_then(|p| u16::try_from(p).ok()).unwrap_or(0);
     let addresses = slice.endpoints.iter().filter_map(|e| {
@@ -309,13 +311,13 @@ pub(crate) fn kubernetes_endpoint_slice(addresses: &[SocketAddr]) -> Value {
     })
 }
 
-pub(crate) fn subsets(addresses: &[SocketAddr]) -> Value {
+pub(crate) fn endpoint_subsets(addresses: &[SocketAddr]) -> Value {
     let address = |a: &SocketAddr| json!({"ip": a.ip().to_string()});
     json!([{"addresses": addresses.iter().map(address).collect::<Vec<_>>(), "ports": ports(addresses)}])
 }
 
 /// Creates the object, or replaces it if it has not changed since it was read.
-async fn write(
+async fn create_or_update(
     client: &Client,
     resource: &'static Resource,
     existing: Option<&ObjectMeta>,

@@ -25,12 +25,15 @@ pub(crate) mod process;
 mod requests;
 
 pub(crate) use admission::{StepMetrics, WebhookMetrics, WebhookObservation};
-pub(crate) use exposition::exposition;
-use histogram::{AtomicHistogram, Buckets, CERTIFICATES, REQUESTS, WATCH_EVENTS};
-pub(crate) use labels::{RequestLabels, dry_run};
+pub(crate) use exposition::encode_for_accept_header;
+use histogram::{
+    AtomicHistogram, Buckets, CERTIFICATE_LIFETIME_BUCKETS, REQUEST_DURATION_BUCKETS,
+    WATCH_EVENT_SIZE_BUCKETS,
+};
+pub(crate) use labels::{RequestLabels, dry_run_label};
 pub(crate) use pod_security::{PodSecurityMetrics, PodSecurityRequest};
-pub(crate) use requests::Observation;
 use requests::RequestMetrics;
+pub(crate) use requests::RequestObservation;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct KindLabels {
@@ -105,7 +108,7 @@ pub(crate) struct ServerMetrics {
     stored_objects: Family<StoredLabels, Gauge>,
     pub(crate) webhooks: WebhookMetrics,
     pub(crate) handshakes_failed: Counter,
-    pub(crate) all: Metrics,
+    pub(crate) registry: Metrics,
 }
 
 impl ServerMetrics {
@@ -153,7 +156,7 @@ impl ServerMetrics {
             watch_event_sizes: registry.register(
                 "apiserver_watch_events_sizes",
                 "Sizes of the events that watches have sent, in bytes",
-                histograms(&WATCH_EVENTS),
+                histograms(&WATCH_EVENT_SIZE_BUCKETS),
             ),
             connections: registry.register(
                 "apiserver_connections",
@@ -167,12 +170,12 @@ impl ServerMetrics {
             certificates: registry.register(
                 "apiserver_client_certificate_expiration_seconds",
                 "Time until the client certificate of a request expires",
-                AtomicHistogram::new(&CERTIFICATES),
+                AtomicHistogram::new(&CERTIFICATE_LIFETIME_BUCKETS),
             ),
             transactions: registry.register(
                 "etcd_request_duration_seconds",
                 "Time that a transaction of the store takes",
-                histograms(&REQUESTS),
+                histograms(&REQUEST_DURATION_BUCKETS),
             ),
             objects: registry.register(
                 "apiserver_resource_objects",
@@ -190,34 +193,39 @@ impl ServerMetrics {
                 "TLS handshakes that failed",
                 Counter::default(),
             ),
-            all: registry.clone(),
+            registry: registry.clone(),
         }
     }
 
     /// Records a finished request.
-    pub(crate) fn observe(&self, observation: &Observation) {
+    pub(crate) fn observe(&self, observation: &RequestObservation) {
         self.requests.observe(observation);
     }
 
     /// Records whether a credential was valid.
-    pub(crate) fn authenticated(&self, is_valid: bool) {
+    pub(crate) fn record_authentication(&self, is_valid: bool) {
         self.authentications[usize::from(is_valid)].inc();
     }
 
     /// Records a request with a client certificate that expires at this time.
-    pub(crate) fn certificate_used(&self, not_after: Timestamp) {
+    pub(crate) fn record_client_certificate(&self, not_after: Timestamp) {
         let seconds = not_after.duration_since(Timestamp::now()).as_secs();
         self.certificates
             .observe_integer(u64::try_from(seconds).unwrap_or(0));
     }
 
     /// Records the decision of the authorizer.
-    pub(crate) fn authorized(&self, is_allowed: bool) {
+    pub(crate) fn record_authorization(&self, is_allowed: bool) {
         self.authorizations[usize::from(is_allowed)].inc();
     }
 
     /// Records a transaction of the store.
-    pub(crate) fn stored(&self, operation: &'static str, resource: &Resource, duration: Duration) {
+    pub(crate) fn record_transaction(
+        &self,
+        operation: &'static str,
+        resource: &Resource,
+        duration: Duration,
+    ) {
         let labels = TransactionLabels {
             operation,
             group: resource.group,
@@ -227,7 +235,7 @@ impl ServerMetrics {
     }
 
     /// The metrics of the events of a watch.
-    pub(crate) fn watch(&self, resource: &Resource) -> WatchMetrics {
+    pub(crate) fn track_watch(&self, resource: &Resource) -> WatchMetrics {
         let labels = VersionLabels {
             group: resource.group,
             version: resource.version,
@@ -241,7 +249,10 @@ impl ServerMetrics {
     }
 
     /// Sets how many objects each resource has, for a scrape.
-    pub(crate) fn set_objects(&self, counts: impl Iterator<Item = (&'static Resource, usize)>) {
+    pub(crate) fn set_object_counts(
+        &self,
+        counts: impl Iterator<Item = (&'static Resource, usize)>,
+    ) {
         // Removes the series of kinds whose CustomResourceDefinition was deleted.
         self.objects.clear();
         self.stored_objects.clear();
@@ -281,7 +292,7 @@ pub(crate) struct WatchMetrics {
 
 impl WatchMetrics {
     /// Records an event that is sent.
-    pub(crate) fn sent(&self, bytes: usize) {
+    pub(crate) fn record_event(&self, bytes: usize) {
         self.events.inc();
         self.sizes.observe_integer(bytes as u64);
     }

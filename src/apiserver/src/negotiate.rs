@@ -23,7 +23,7 @@ impl Format {
     }
 
     /// The media type of a watch.
-    pub(crate) fn stream_type(self) -> &'static str {
+    pub(crate) fn watch_content_type(self) -> &'static str {
         match self {
             Format::Json | Format::Yaml => "application/json",
             Format::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
@@ -36,8 +36,8 @@ impl Format {
 pub(crate) enum Transform {
     None,
     Table,
-    Partial,
-    PartialList,
+    PartialMetadata,
+    PartialMetadataList,
 }
 
 /// How much of an object a table's row carries.
@@ -54,16 +54,16 @@ pub(crate) struct AcceptedMediaType {
     pub(crate) format: Format,
     pub(crate) transform: Transform,
     /// Version of the transformed kinds in `meta.k8s.io`.
-    pub(crate) version: &'static str,
-    pub(crate) include: IncludeObject,
+    pub(crate) meta_version: &'static str,
+    pub(crate) include_object: IncludeObject,
 }
 
 impl AcceptedMediaType {
     pub(crate) const JSON: AcceptedMediaType = AcceptedMediaType {
         format: Format::Json,
         transform: Transform::None,
-        version: "v1",
-        include: IncludeObject::Metadata,
+        meta_version: "v1",
+        include_object: IncludeObject::Metadata,
     };
 
     /// Whether stored bytes can be sent as they are.
@@ -128,7 +128,7 @@ pub(crate) fn negotiate(
     has_protobuf: bool,
 ) -> Result<AcceptedMediaType, ApiError> {
     let mut accepted = AcceptedMediaType::JSON;
-    accepted.include = match query.get("includeObject") {
+    accepted.include_object = match query.get("includeObject") {
         "None" => IncludeObject::None,
         "Object" => IncludeObject::Object,
         _ => IncludeObject::Metadata,
@@ -154,11 +154,11 @@ pub(crate) fn negotiate(
             None => Transform::None,
             Some(_) if !has_tables || group != Some("meta.k8s.io") => continue,
             Some("Table") => Transform::Table,
-            Some("PartialObjectMetadata") => Transform::Partial,
-            Some("PartialObjectMetadataList") => Transform::PartialList,
+            Some("PartialObjectMetadata") => Transform::PartialMetadata,
+            Some("PartialObjectMetadataList") => Transform::PartialMetadataList,
             Some(_) => continue,
         };
-        accepted.version = match version {
+        accepted.meta_version = match version {
             Some("v1beta1") => "v1beta1",
             Some("v1") | None => "v1",
             Some(_) => continue,

@@ -19,7 +19,7 @@ use webhook::ConversionWebhook;
 /// The schemas and conversion settings of a definition, shared by the kinds of all its versions.
 pub(crate) struct ObjectForm {
     /// The revision of the definition that introduced this form; it identifies the form.
-    since: u64,
+    introduced_revision: u64,
     definition_key: Bytes,
     /// The latest revision of the definition; zero once the definition has changed the form or was deleted.
     definition_revision: AtomicU64,
@@ -28,12 +28,13 @@ pub(crate) struct ObjectForm {
 }
 
 impl ObjectForm {
-    pub(crate) fn new(definition: &str, conversion: &Conversion, since: u64) -> ObjectForm {
-        let definitions = keys::resource("apiextensions.k8s.io", "customresourcedefinitions");
+    pub(crate) fn new(definition: &str, conversion: &Conversion, revision: u64) -> ObjectForm {
+        let definitions =
+            keys::resource_prefix("apiextensions.k8s.io", "customresourcedefinitions");
         ObjectForm {
-            since,
+            introduced_revision: revision,
             definition_key: keys::object(&definitions, "", definition),
-            definition_revision: AtomicU64::new(since),
+            definition_revision: AtomicU64::new(revision),
             webhook: match conversion {
                 Conversion::None => None,
                 Conversion::Webhook(config) => Some(ConversionWebhook::new(config)),
@@ -44,7 +45,7 @@ impl ObjectForm {
     /// The form of a version.
     pub(crate) fn form_id(&self, version: &'static str) -> FormId {
         FormId {
-            since: self.since,
+            definition_revision: self.introduced_revision,
             version,
         }
     }
@@ -59,7 +60,7 @@ impl ObjectForm {
     ///
     /// # Errors
     /// The definition has changed since the request began.
-    pub(crate) fn unchanged(&self) -> Result<Precondition, ApiError> {
+    pub(crate) fn unchanged_precondition(&self) -> Result<Precondition, ApiError> {
         match self.definition_revision.load(Ordering::Acquire) {
             0 => Err(ApiError::too_many_requests(
                 "the definition of the resource has just changed, please try again",

@@ -54,7 +54,7 @@ impl Document {
 struct Documents {
     resources: Vec<&'static Resource>,
     /// The definitions of custom resources, by name.
-    custom: BTreeMap<String, Value>,
+    custom_definitions: BTreeMap<String, Value>,
     /// The ETag of all documents, if it can be computed without generating them.
     etag: Option<String>,
     /// Only existing names are cached, so that clients cannot fill the map.
@@ -65,7 +65,7 @@ impl Documents {
     fn new(kinds: &[Arc<Kind>], definitions: &[Value], etag: Option<String>) -> Documents {
         Documents {
             resources: kinds.iter().map(|k| k.resource).collect(),
-            custom: definitions.iter().flat_map(definitions_of).collect(),
+            custom_definitions: definitions.iter().flat_map(definitions_of).collect(),
             etag,
             generated: Mutex::default(),
         }
@@ -74,7 +74,7 @@ impl Documents {
     fn api(&self) -> ServedApi<'_> {
         ServedApi {
             resources: &self.resources,
-            custom: &self.custom,
+            custom_definitions: &self.custom_definitions,
             returns_deleted_object: |r| {
                 strategy(r.group, r.plural).options().returns_deleted_object
             },
@@ -86,7 +86,7 @@ impl Documents {
         if let Some(d) = self.generated.lock().get(name) {
             return Some(d.clone());
         }
-        let mut generated = Document::new(self.api().v3(name)?);
+        let mut generated = Document::new(self.api().v3_json(name)?);
         if let Some(etag) = &self.etag {
             generated.etag.clone_from(etag);
         }
@@ -105,7 +105,7 @@ type LatestDocument = Mutex<Option<(u64, Document)>>;
 /// The documents of built-in resources never change. Those of a custom resource group are regenerated on the first request after a change.
 /// Their ETag is computed from the definitions, so the index does not need to generate them.
 pub(crate) struct OpenApi {
-    started: jiff::Timestamp,
+    started_at: jiff::Timestamp,
     built_in: Documents,
     /// The ETags of the built-in documents, most of which are never requested.
     built_in_etags: OnceLock<Vec<(String, String)>>,
@@ -124,7 +124,7 @@ impl OpenApi {
     /// `kinds` has no custom resources yet.
     pub(crate) fn new(kinds: &ServedKinds, started: jiff::Timestamp) -> OpenApi {
         OpenApi {
-            started,
+            started_at: started,
             built_in: Documents::new(kinds.built_in(), &[], None),
             built_in_etags: OnceLock::new(),
             custom: Mutex::default(),
@@ -135,7 +135,7 @@ impl OpenApi {
 
     /// The documents of a group of custom resources.
     fn custom(&self, kinds: &ServedKinds, group: &str) -> Option<Arc<Documents>> {
-        let groups = kinds.custom().groups();
+        let groups = kinds.custom_kinds().groups();
         let (group, served) = groups.get_key_value(group)?;
         let fingerprint = served.fingerprint;
         let mut by_group = self.custom.lock();
@@ -163,7 +163,7 @@ impl OpenApi {
     fn v2_document(
         latest: &LatestDocument,
         kinds: &ServedKinds,
-        make: impl Fn(&ServedApi<'_>, &[Arc<AggregatedApiDocument>]) -> Vec<u8>,
+        encode: impl Fn(&ServedApi<'_>, &[Arc<AggregatedApiDocument>]) -> Vec<u8>,
     ) -> Document {
         let generation = kinds.generation();
         let mut latest = latest.lock();
@@ -174,10 +174,10 @@ impl OpenApi {
         }
         let all = Documents::new(&kinds.all(), &kinds.definitions(""), None);
         let extensions = kinds.api_services().extensions().into_iter();
-        let others: Vec<_> = extensions
+        let extension_documents: Vec<_> = extensions
             .filter_map(|e| e.documents.openapi_v2.clone())
             .collect();
-        let document = Document::new(make(&all.api(), &others));
+        let document = Document::new(encode(&all.api(), &extension_documents));
         *latest = Some((generation, document.clone()));
         document
     }
@@ -193,13 +193,16 @@ impl OpenApi {
             .and_then(|a| a.to_str().ok())
             .unwrap_or_default();
         let mut response = if PROTOBUF_V2.iter().any(|p| accept.contains(p)) {
-            let document = OpenApi::v2_document(&self.v2_protobuf, kinds, |api, others| {
-                api.v2_protobuf(others)
-            });
-            self.document(&document, PROTOBUF_V2[1], headers)
+            let document =
+                OpenApi::v2_document(&self.v2_protobuf, kinds, |api, extension_documents| {
+                    api.v2_protobuf(extension_documents)
+                });
+            self.document_response(&document, PROTOBUF_V2[1], headers)
         } else {
-            let document = OpenApi::v2_document(&self.v2, kinds, |api, others| api.v2(others));
-            self.document(&document, "application/json", headers)
+            let document = OpenApi::v2_document(&self.v2, kinds, |api, extension_documents| {
+                api.v2_json(extension_documents)
+            });
+            self.document_response(&document, "application/json", headers)
         };
         response
             .headers_mut()
@@ -214,10 +217,10 @@ impl OpenApi {
     pub(crate) fn v3_index(&self, kinds: &ServedKinds) -> Response<Body> {
         let built_in = self.built_in_etags.get_or_init(|| {
             let names = self.built_in.api().v3_names().into_iter();
-            let etag = |name: &str| Some(Document::new(self.built_in.api().v3(name)?).etag);
+            let etag = |name: &str| Some(Document::new(self.built_in.api().v3_json(name)?).etag);
             names.filter_map(|n| etag(&n).map(|e| (n, e))).collect()
         });
-        let groups = kinds.custom().groups();
+        let groups = kinds.custom_kinds().groups();
         let custom = groups.iter().flat_map(|(group, served)| {
             let versions = served.kinds.iter();
             let versions = versions.map(move |k| format!("apis/{group}/{}", k.resource.version));
@@ -241,7 +244,7 @@ impl OpenApi {
             "text/plain; charset=utf-8",
             json!({"paths": paths}).to_string(),
         );
-        self.dated(&mut r);
+        self.add_last_modified_headers(&mut r);
         r
     }
 
@@ -269,12 +272,12 @@ impl OpenApi {
             }
             return response;
         }
-        let mut response = self.document(&document, "application/json", headers);
+        let mut response = self.document_response(&document, "application/json", headers);
         if !hash.is_empty() {
             response
                 .headers_mut()
                 .insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
-            let expires = self.started + jiff::SignedDuration::from_hours(24 * 365);
+            let expires = self.started_at + jiff::SignedDuration::from_hours(24 * 365);
             if let Ok(v) = HeaderValue::from_str(&http_date(expires)) {
                 response.headers_mut().insert(http::header::EXPIRES, v);
             }
@@ -288,7 +291,7 @@ impl OpenApi {
         response
     }
 
-    fn document(
+    fn document_response(
         &self,
         document: &Document,
         content_type: &'static str,
@@ -309,16 +312,16 @@ impl OpenApi {
         if let Ok(v) = HeaderValue::from_str(&etag) {
             response.headers_mut().insert(ETAG, v);
         }
-        self.dated(&mut response);
+        self.add_last_modified_headers(&mut response);
         response
     }
 
-    fn dated(&self, response: &mut Response<Body>) {
+    fn add_last_modified_headers(&self, response: &mut Response<Body>) {
         response.headers_mut().insert(
             HeaderName::from_static("accept-ranges"),
             HeaderValue::from_static("bytes"),
         );
-        if let Ok(v) = HeaderValue::from_str(&http_date(self.started)) {
+        if let Ok(v) = HeaderValue::from_str(&http_date(self.started_at)) {
             response.headers_mut().insert(LAST_MODIFIED, v);
         }
     }

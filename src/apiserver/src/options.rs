@@ -110,7 +110,7 @@ impl WriteOptions {
             ));
         }
         let field_manager = if given_manager.is_empty() {
-            manager_of(user_agent)
+            field_manager_from_user_agent(user_agent)
         } else {
             given_manager.to_owned()
         };
@@ -125,7 +125,7 @@ impl WriteOptions {
 }
 
 /// The part of the User-Agent before the first slash.
-fn manager_of(user_agent: &str) -> String {
+fn field_manager_from_user_agent(user_agent: &str) -> String {
     let first = user_agent.split('/').next().unwrap_or_default();
     first
         .chars()

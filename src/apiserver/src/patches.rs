@@ -6,7 +6,7 @@ use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_api::object::map_mut;
 use kontiki_api::{ApiError, Reason};
 use kontiki_schema::patch::{PatchError, json, merge, strategic};
-use kontiki_schema::{Decoded, Expected, Schema};
+use kontiki_schema::{Decoded, ExpectedKind, Schema};
 use serde_json::Value;
 
 use crate::kind::Kind;
@@ -32,15 +32,20 @@ pub(crate) fn apply(
     patch: &Patch,
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
-    let expected = schemas::expected(kind.resource);
-    let (mut new, mut warnings) = patched(
+    let expected = schemas::expected_gvk(kind.resource);
+    let (mut new, mut warnings) = apply_unchecked(
         kind.schema(),
         kind.to_served_version(old),
         patch,
         validation,
     )?;
-    match kind.custom() {
-        None => warnings.extend(check(kind.schema(), expected, &mut new, validation)?),
+    match kind.custom_resource() {
+        None => warnings.extend(check_patched_object(
+            kind.schema(),
+            expected,
+            &mut new,
+            validation,
+        )?),
         Some(custom) => {
             let schema = &custom.version().schema;
             let checked =
@@ -55,18 +60,18 @@ pub(crate) fn apply(
 /// Applies a patch to an object that is never stored, such as a Scale.
 pub(crate) fn apply_to_unstored(
     schema: &Schema,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
     old: &Value,
     patch: &Patch,
     validation: FieldValidation,
 ) -> Result<Value, ApiError> {
-    let (mut v, _) = patched(schema, old.clone(), patch, validation)?;
-    check(schema, expected, &mut v, validation)?;
+    let (mut v, _) = apply_unchecked(schema, old.clone(), patch, validation)?;
+    check_patched_object(schema, expected, &mut v, validation)?;
     Ok(v)
 }
 
 /// The patched object, which is not checked yet.
-fn patched(
+fn apply_unchecked(
     schema: &Schema,
     mut value: Value,
     patch: &Patch,
@@ -75,21 +80,21 @@ fn patched(
     let mut warnings = Vec::new();
     match patch {
         Patch::Json(body) => {
-            let p = json::parse_patch(body).map_err(|e| refused(&e))?;
+            let p = json::parse_patch(body).map_err(|e| to_api_error(&e))?;
             if validation != FieldValidation::Ignore {
                 warnings.clone_from(&p.warnings);
             }
-            json::apply(&mut value, p).map_err(|e| refused(&e))?;
+            json::apply(&mut value, p).map_err(|e| to_api_error(&e))?;
         }
         Patch::Merge(body) => {
             merge::apply(
                 &mut value,
-                merge::parse_patch(body).map_err(|e| refused(&e))?,
+                merge::parse_patch(body).map_err(|e| to_api_error(&e))?,
             );
         }
         Patch::Strategic(body) => {
-            let p = strategic::parse_patch(body).map_err(|e| refused(&e))?;
-            strategic::apply(schema, &mut value, p).map_err(|e| refused(&e))?;
+            let p = strategic::parse_patch(body).map_err(|e| to_api_error(&e))?;
+            strategic::apply(schema, &mut value, p).map_err(|e| to_api_error(&e))?;
         }
         Patch::Apply(config) => merge::apply(&mut value, config.clone()),
     }
@@ -97,9 +102,9 @@ fn patched(
 }
 
 /// Checks a patched object, and returns warnings.
-fn check(
+fn check_patched_object(
     schema: &Schema,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
     object: &mut Value,
     validation: FieldValidation,
 ) -> Result<Vec<String>, ApiError> {
@@ -125,7 +130,7 @@ fn check(
     Ok(warnings)
 }
 
-fn refused(e: &PatchError) -> ApiError {
+fn to_api_error(e: &PatchError) -> ApiError {
     let mut error = match e {
         PatchError::Malformed(_) => ApiError::bad_request(e.to_string()),
         PatchError::TooManyOperations(_) => {

@@ -25,12 +25,12 @@ pub(crate) fn follower(
 }
 
 impl CacheFollower for RbacFollower {
-    fn replaced(&self, entries: &mut dyn Iterator<Item = &Entry>) {
+    fn on_reload(&self, entries: &mut dyn Iterator<Item = &Entry>) {
         self.rbac
             .replace(self.resource, &mut entries.map(Entry::decode));
     }
 
-    fn changed(&self, object_key: &str, new: Option<&Entry>) {
+    fn on_change(&self, object_key: &str, new: Option<&Entry>) {
         if let Some(entry) = new {
             self.rbac.insert(self.resource, &entry.decode());
         } else {

@@ -1,7 +1,7 @@
 //! Parses the URL path and query of a request, and derives its verb and authorization attributes. No I/O.
 
 use http::Method;
-use kontiki_api::{ApiError, Resource, fields, names};
+use kontiki_api::{ApiError, Resource, field_selector, names};
 use kontiki_auth::authorizer::Attributes;
 use percent_encoding::percent_decode_str;
 
@@ -15,9 +15,9 @@ pub(crate) struct ResourcePath {
     pub(crate) name: String,
     pub(crate) subresource: String,
     /// The rest of the path with its leading slash, for proxies.
-    pub(crate) rest: String,
+    pub(crate) trailing_path: String,
     /// Whether the path has a namespace, or names one.
-    pub(crate) in_namespace: bool,
+    pub(crate) has_namespace_segment: bool,
     /// Whether the path has the deprecated prefix `watch/`, which clients such as Ruby's kubeclient still use.
     pub(crate) has_watch_prefix: bool,
 }
@@ -32,15 +32,18 @@ impl ResourcePath {
     /// # Errors
     /// The path is ambiguous.
     pub(crate) fn parse(path: &str) -> Result<Option<ResourcePath>, ApiError> {
-        let mut segments = Segments { path, left: path };
-        let parsed = ResourcePath::read(&mut segments)?;
+        let mut segments = Segments {
+            path,
+            remaining: path,
+        };
+        let parsed = ResourcePath::parse_segments(&mut segments)?;
         if parsed.is_none() {
             while segments.next()?.is_some() {}
         }
         Ok(parsed)
     }
 
-    fn read(segments: &mut Segments<'_>) -> Result<Option<ResourcePath>, ApiError> {
+    fn parse_segments(segments: &mut Segments<'_>) -> Result<Option<ResourcePath>, ApiError> {
         let mut out = ResourcePath::default();
         match segments.next()?.as_deref() {
             Some("api") => {}
@@ -63,7 +66,7 @@ impl ResourcePath {
             None
         };
         if let (true, Some(namespace)) = (resource == "namespaces", &name) {
-            out.in_namespace = true;
+            out.has_namespace_segment = true;
             if let Some(inner) = subresource.take_if(|s| !NAMESPACE_SUBRESOURCES.contains(&&**s)) {
                 out.namespace = namespace.clone();
                 resource = inner;
@@ -82,7 +85,7 @@ impl ResourcePath {
                 return Err(ApiError::bad_request("subresources cannot be watched"));
             }
             out.subresource = subresource;
-            out.rest = segments.left.to_owned();
+            out.trailing_path = segments.remaining.to_owned();
         }
         Ok(Some(out))
     }
@@ -97,12 +100,12 @@ impl ResourcePath {
         ResourcePath {
             group: resource.group.to_owned(),
             version: resource.version.to_owned(),
-            in_namespace: !namespace.is_empty(),
+            has_namespace_segment: !namespace.is_empty(),
             namespace,
             resource: resource.plural.to_owned(),
             name,
             subresource: subresource.to_owned(),
-            rest: String::new(),
+            trailing_path: String::new(),
             has_watch_prefix: false,
         }
     }
@@ -144,7 +147,7 @@ impl ResourcePath {
 
     /// The namespace for authorization. For a Namespace object this is its own name.
     pub(crate) fn authorization_namespace(&self) -> &str {
-        if self.in_namespace && self.namespace.is_empty() {
+        if self.has_namespace_segment && self.namespace.is_empty() {
             &self.name
         } else {
             &self.namespace
@@ -156,8 +159,8 @@ impl ResourcePath {
         if !matches!(verb, "list" | "watch") || !self.name.is_empty() || field_selector.is_empty() {
             return None;
         }
-        let selector = fields::Selector::parse(field_selector).ok()?;
-        let name = selector.exact("metadata.name")?;
+        let selector = field_selector::Selector::parse(field_selector).ok()?;
+        let name = selector.required_value("metadata.name")?;
         names::path_segment(name)
             .is_empty()
             .then(|| name.to_owned())
@@ -207,18 +210,18 @@ impl ResourcePath {
 /// Iterates over the segments of a path. The rest stays encoded, as proxies forward it.
 struct Segments<'a> {
     path: &'a str,
-    left: &'a str,
+    remaining: &'a str,
 }
 
 impl Segments<'_> {
     /// The next decoded segment; `None` at the end, also after a trailing slash.
     fn next(&mut self) -> Result<Option<String>, ApiError> {
-        if matches!(self.left, "" | "/") {
+        if matches!(self.remaining, "" | "/") {
             return Ok(None);
         }
-        let next = self.left.strip_prefix('/').map(|rest| {
+        let next = self.remaining.strip_prefix('/').map(|rest| {
             let (part, rest) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-            self.left = rest;
+            self.remaining = rest;
             percent_decode_str(part).decode_utf8_lossy().into_owned()
         });
         let is_unambiguous =
@@ -301,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn uris_have_the_parameters_with_a_value() {
+    fn uris_omit_empty_parameters() {
         let pods = kontiki_api::catalogue::known::pods();
         let query = vec![("limit", String::new()), ("labelSelector", "a=b".into())];
         let all = ResourcePath::new(pods, "n".into(), String::new(), "");
@@ -340,14 +343,17 @@ mod tests {
         let p = path("/api/v1/namespaces/a/pods");
         assert_eq!((&*p.namespace, &*p.resource, &*p.name), ("a", "pods", ""));
         assert_eq!(
-            path("/api/v1/namespaces/a/pods/p/proxy/x/y%20z/").rest,
+            path("/api/v1/namespaces/a/pods/p/proxy/x/y%20z/").trailing_path,
             "/x/y%20z/"
         );
-        assert_eq!(path("/api/v1/nodes/n/proxy/logs").rest, "/logs");
-        assert_eq!(path("/api/v1/nodes/n/proxy/").rest, "/");
-        assert_eq!(path("/api/v1/nodes/n/proxy").rest, "");
+        assert_eq!(path("/api/v1/nodes/n/proxy/logs").trailing_path, "/logs");
+        assert_eq!(path("/api/v1/nodes/n/proxy/").trailing_path, "/");
+        assert_eq!(path("/api/v1/nodes/n/proxy").trailing_path, "");
         assert_eq!(path("/api/v1/nodes/").resource, "nodes");
-        assert_eq!(path("/api/v1/nodes/n/proxy//a/../b").rest, "//a/../b");
+        assert_eq!(
+            path("/api/v1/nodes/n/proxy//a/../b").trailing_path,
+            "//a/../b"
+        );
         for other in [
             "/",
             "/healthz",
@@ -388,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_and_namespaces_name_single_objects() {
+    fn authorization_gets_the_namespace_and_the_selected_name() {
         assert_eq!(path("/api/v1/namespaces/a").authorization_namespace(), "a");
         assert_eq!(
             path("/api/v1/namespaces/a/status").authorization_namespace(),

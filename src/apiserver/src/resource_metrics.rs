@@ -1,6 +1,6 @@
 //! The resource metrics API, `metrics.k8s.io`: a built-in replacement for metrics-server that scrapes the kubelets over HTTPS.
 //!
-//! Entry point: [`ResourceMetrics::answer`]. Each master scrapes the kubelets itself, and only while clients request metrics: a request
+//! Entry point: [`ResourceMetrics::serve`]. Each master scrapes the kubelets itself, and only while clients request metrics: a request
 //! gets the measurement of the last [`RESOLUTION`], or waits for a new one. The first request after a pause waits for two scrapes, because
 //! CPU usage is the difference of two counters. An APIService that names a server replaces this implementation
 //! ([`crate::api_services::ApiServices::extension`]).
@@ -33,7 +33,7 @@ const FIRST_WINDOW: Duration = Duration::from_secs(1);
 /// The longest time between two measurements whose difference is served. Without requests for so long, all of them are dropped.
 const WINDOW_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of kubelets that are scraped concurrently.
-const KUBELETS_AT_A_TIME: usize = 64;
+const CONCURRENT_SCRAPES_MAX: usize = 64;
 
 /// Serves the resource metrics API.
 pub(crate) struct ResourceMetrics {
@@ -41,13 +41,13 @@ pub(crate) struct ResourceMetrics {
     kubelets: Arc<KubeletConnections>,
     tasks: Tasks,
     /// Requests that arrive during a measurement wait for it.
-    measured: Arc<Mutex<LastMeasurement>>,
+    last_measurement: Arc<Mutex<LastMeasurement>>,
 }
 
 /// The last measurement.
 #[derive(Default)]
 struct LastMeasurement {
-    at: Option<Instant>,
+    measured_at: Option<Instant>,
     requested_at: Option<Instant>,
     samples: Samples,
     usage: Arc<Usage>,
@@ -65,41 +65,41 @@ impl ResourceMetrics {
             engine,
             kubelets: Arc::new(KubeletConnections::new(streams)),
             tasks: tasks.clone(),
-            measured: Arc::default(),
+            last_measurement: Arc::default(),
         }
     }
 
     /// The current usage of all nodes and pods.
     async fn usage(&self) -> Arc<Usage> {
-        let mut measured = self.measured.lock().await;
+        let mut last = self.last_measurement.lock().await;
         let now = Instant::now();
-        measured.requested_at = Some(now);
-        let age = measured.at.map(|at| now.duration_since(at));
+        last.requested_at = Some(now);
+        let age = last.measured_at.map(|at| now.duration_since(at));
         if age.is_some_and(|age| age < RESOLUTION) {
-            return measured.usage.clone();
+            return last.usage.clone();
         }
         if age.is_none_or(|age| age > WINDOW_MAX) {
-            measured.samples = self.measure().await;
-            if !measured.samples.is_empty() {
+            last.samples = self.scrape_kubelets().await;
+            if !last.samples.is_empty() {
                 tokio::time::sleep(FIRST_WINDOW).await;
             }
         }
-        let samples = self.measure().await;
-        measured.usage = Arc::new(Usage::between(&measured.samples, &samples));
-        measured.samples = samples;
-        measured.at = Some(Instant::now());
-        if !std::mem::replace(&mut measured.has_cleanup_task, true) {
-            self.drop_when_unused();
+        let samples = self.scrape_kubelets().await;
+        last.usage = Arc::new(Usage::between(&last.samples, &samples));
+        last.samples = samples;
+        last.measured_at = Some(Instant::now());
+        if !std::mem::replace(&mut last.has_cleanup_task, true) {
+            self.start_cleanup_task();
         }
-        measured.usage.clone()
+        last.usage.clone()
     }
 
     /// Scrapes all kubelets. Kubelets that do not respond in time are omitted.
-    async fn measure(&self) -> Samples {
-        let nodes = kubelets::reachable(&*self.engine);
+    async fn scrape_kubelets(&self) -> Samples {
+        let nodes = kubelets::reachable_kubelets(&*self.engine);
         let samples = futures::stream::iter(nodes).map(|kubelet| async {
             let node: Box<str> = kubelet.node.as_str().into();
-            match self.kubelets.sample(kubelet).await {
+            match self.kubelets.scrape(kubelet).await {
                 Ok(sample) => Some((node, sample)),
                 Err(error) => {
                     tracing::debug!(%node, error, "the statistics of a kubelet cannot be read");
@@ -107,13 +107,13 @@ impl ResourceMetrics {
                 }
             }
         });
-        let samples = samples.buffer_unordered(KUBELETS_AT_A_TIME);
+        let samples = samples.buffer_unordered(CONCURRENT_SCRAPES_MAX);
         samples.filter_map(std::future::ready).collect().await
     }
 
     /// Drops samples and connections when no client has requested metrics for [`WINDOW_MAX`].
-    fn drop_when_unused(&self) {
-        let (measured, kubelets) = (self.measured.clone(), self.kubelets.clone());
+    fn start_cleanup_task(&self) {
+        let (last, kubelets) = (self.last_measurement.clone(), self.kubelets.clone());
         let token = self.tasks.token().clone();
         self.tasks.spawn_transient("resource metrics", async move {
             loop {
@@ -121,10 +121,10 @@ impl ResourceMetrics {
                     () = token.cancelled() => return,
                     () = tokio::time::sleep(WINDOW_MAX) => {}
                 }
-                let mut measured = measured.lock().await;
+                let mut last = last.lock().await;
                 let is_used = |at: Instant| at.elapsed() < WINDOW_MAX;
-                if !measured.requested_at.is_some_and(is_used) {
-                    *measured = LastMeasurement::default();
+                if !last.requested_at.is_some_and(is_used) {
+                    *last = LastMeasurement::default();
                     kubelets.close();
                     return;
                 }
@@ -134,13 +134,13 @@ impl ResourceMetrics {
 }
 
 /// The error for the verb `watch`, which metrics do not support.
-fn not_watched(resource: &str) -> ApiError {
+fn watch_not_supported(resource: &str) -> ApiError {
     let message = format!(
         "watch is not supported on resources of kind \"{resource}.{}\"",
-        crate::api_services::METRICS.0
+        crate::api_services::METRICS_GROUP_VERSION.0
     );
     let mut e = ApiError::new(kontiki_api::Reason::MethodNotAllowed, message);
-    e.0.group = crate::api_services::METRICS.0.into();
+    e.0.group = crate::api_services::METRICS_GROUP_VERSION.0.into();
     e.0.kind = resource.into();
     e
 }

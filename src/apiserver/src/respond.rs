@@ -20,7 +20,7 @@ use crate::table;
 const GZIP_BYTES_MIN: usize = 128 * 1024;
 
 /// The maximum number of list items that are converted directly on a thread of the async runtime.
-const CONVERTED_OBJECTS_MAX: usize = 100;
+const INLINE_CONVERSION_OBJECTS_MAX: usize = 100;
 
 /// A response extension that marks requests which this server has rejected or terminated to protect itself.
 #[derive(Clone)]
@@ -95,7 +95,7 @@ pub(crate) fn negotiated_error(e: &ApiError, request: &HeaderMap) -> Response<Bo
 }
 
 /// Adds a `Warning` header for each warning.
-pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
+pub(crate) fn add_warnings(response: &mut Response<Body>, warnings: &[String]) {
     for w in warnings {
         let escaped = w.replace('\\', "\\\\").replace('"', "\\\"");
         if let Ok(v) = HeaderValue::from_str(&format!("299 - \"{escaped}\"")) {
@@ -112,7 +112,7 @@ pub(crate) fn object(
     format: &ResponseFormat,
 ) -> Response<Body> {
     if format.accepted.is_plain_json() && !kind.is_converted_when_served() {
-        return finish(with_content_type(status, "application/json", bytes), format);
+        return compress_if_large(with_content_type(status, "application/json", bytes), format);
     }
     let v = kind.decode_served(&bytes);
     let v = table::transformed(&*kind.strategy, v, &format.accepted, format.now);
@@ -127,7 +127,7 @@ pub(crate) fn encoded(
 ) -> Response<Body> {
     let media = format.accepted.format;
     match encode(value, media) {
-        Ok(body) => finish(
+        Ok(body) => compress_if_large(
             with_content_type(status, media.content_type(), body),
             format,
         ),
@@ -141,12 +141,12 @@ fn encode(value: &Value, format: Format) -> Result<Bytes, ApiError> {
         Format::Yaml => serde_yaml_ng::to_string(value)
             .expect("a JSON value can be written as YAML")
             .into(),
-        Format::Protobuf => schemas::protobuf(value)?.into(),
+        Format::Protobuf => schemas::encode_protobuf(value)?.into(),
     })
 }
 
 /// Compresses large bodies for clients that accept it.
-fn finish(mut response: Response<Body>, format: &ResponseFormat) -> Response<Body> {
+fn compress_if_large(mut response: Response<Body>, format: &ResponseFormat) -> Response<Body> {
     if !format.gzip {
         return response;
     }
@@ -179,10 +179,10 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
     let mut meta = json!({"resourceVersion": list.revision.to_string()});
     // Upstream's lists of custom resources always have the `continue` field.
     let is_untransformed = format.accepted.transform == Transform::None;
-    if !list.token.is_empty() || is_untransformed && kind.custom().is_some() {
-        meta["continue"] = list.token.into();
+    if !list.continue_token.is_empty() || is_untransformed && kind.custom_resource().is_some() {
+        meta["continue"] = list.continue_token.into();
     }
-    if let Some(n) = list.remaining {
+    if let Some(n) = list.remaining_item_count {
         meta["remainingItemCount"] = n.into();
     }
     if format.accepted.is_plain_json() && !kind.is_converted_when_served() {
@@ -195,21 +195,21 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
         let body = Body::List(Box::new(ListBody::new(
             head.into(),
             list.entries,
-            kind.custom().is_some(),
+            kind.custom_resource().is_some(),
         )));
         let mut response = Response::new(body);
         response
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        return finish(response, format);
+        return compress_if_large(response, format);
     }
     let converted = || {
         let objects = list.entries.iter();
         let objects = objects.map(|e| kind.decode_served(e.bytes()));
         let media = format.accepted.format;
         if is_untransformed && media == Format::Protobuf {
-            return match schemas::protobuf_list(kind.resource, meta.clone(), objects) {
-                Ok(body) => finish(
+            return match schemas::encode_protobuf_list(kind.resource, meta.clone(), objects) {
+                Ok(body) => compress_if_large(
                     with_content_type(StatusCode::OK, media.content_type(), body),
                     format,
                 ),
@@ -220,8 +220,8 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
         encoded(StatusCode::OK, &v, format)
     };
     // Converting a long list must not block other requests.
-    if list.entries.len() > CONVERTED_OBJECTS_MAX {
-        kontiki_base::compute(converted)
+    if list.entries.len() > INLINE_CONVERSION_OBJECTS_MAX {
+        kontiki_base::run_cpu_bound(converted)
     } else {
         converted()
     }

@@ -25,14 +25,14 @@ use kontiki_flowcontrol::{RequestAttributes, RequestTarget};
 use crate::audit::RequestAudit;
 use crate::body::{Body, WatchBody};
 use crate::cluster_id::ClusterId;
+use crate::custom_endpoints::{ENDPOINTS_PATH, Endpoints};
 use crate::discovery::{Discovery, DiscoveryCache};
 use crate::dispatch::{
     DispatchError, Dispatcher, Reply, RequestBody, ResourceRequest, ResourceResponse,
 };
-use crate::endpoints::{self, Endpoints};
-use crate::flowcontrol::{FlowControl, RequestAdmission, estimated_seats};
+use crate::flowcontrol::{FlowControl, FlowControlRequest, estimated_seats};
 use crate::health::Health;
-use crate::metrics::{self, Observation, RequestLabels, ServerMetrics};
+use crate::metrics::{self, RequestLabels, RequestObservation, ServerMetrics};
 use crate::openapi::OpenApi;
 use crate::request::{Query, ResourcePath};
 use crate::respond::{self, ResponseFormat, TerminatedByServer};
@@ -80,7 +80,7 @@ impl ClientConnection {
 /// The flow control state and the audit record of a request.
 #[derive(Clone, Copy)]
 struct RequestGuards<'a> {
-    admission: &'a RequestAdmission,
+    flow_request: &'a FlowControlRequest,
     audit: Option<&'a RequestAudit>,
 }
 
@@ -99,7 +99,7 @@ pub(crate) struct Router {
     pub(crate) tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
     /// When the server started.
-    pub(crate) started: Timestamp,
+    pub(crate) started_at: Timestamp,
     /// The address that discovery shows to clients.
     pub(crate) address: String,
 }
@@ -112,7 +112,7 @@ impl Router {
         mut req: Request<Incoming>,
     ) -> Response<Body> {
         let started = Instant::now();
-        let audit_id = audit::id(req.headers());
+        let audit_id = audit::audit_id_or_new(req.headers());
         let client = Client {
             connection,
             audit_id: &audit_id,
@@ -120,13 +120,13 @@ impl Router {
         let is_head = req.method() == Method::HEAD;
         let path = ResourcePath::parse(req.uri().path());
         let query = Query::parse(req.uri().query());
-        let labels = self.labels(path.as_ref().ok().and_then(Option::as_ref), &query, &req);
-        let counted = labels.is_long_running().then(|| {
-            let counted = Arc::new(self.metrics.long_running(&labels));
-            // The request counts as long-running while `counted` exists. Upgraded streams keep the extensions of their request until they
+        let labels = self.metric_labels(path.as_ref().ok().and_then(Option::as_ref), &query, &req);
+        let gauge_guard = labels.is_long_running().then(|| {
+            let gauge_guard = Arc::new(self.metrics.long_running(&labels));
+            // The request counts as long-running while `gauge_guard` exists. Upgraded streams keep the extensions of their request until they
             // end.
-            req.extensions_mut().insert(counted.clone());
-            counted
+            req.extensions_mut().insert(gauge_guard.clone());
+            gauge_guard
         });
         let cluster_id = self
             .cluster_id
@@ -135,7 +135,7 @@ impl Router {
             (Err(e), _) | (_, Err(e)) => respond::api_error(e),
             (Ok(path), Ok(id)) => {
                 let mut response = self
-                    .authenticated(&client, path.as_ref(), &query, req)
+                    .authenticate_and_serve(&client, path.as_ref(), &query, req)
                     .await;
                 if let Some(id) = id {
                     response.headers_mut().insert(CLUSTER_HEADER, id.clone());
@@ -152,17 +152,17 @@ impl Router {
             .or_insert(HeaderValue::from_static("no-cache, private"));
         headers.insert(AUDIT_ID, audit_id);
         let extensions = response.extensions();
-        self.metrics.observe(&Observation {
+        self.metrics.observe(&RequestObservation {
             labels,
-            dry_run: metrics::dry_run(&query),
+            dry_run: metrics::dry_run_label(&query),
             code: response.status(),
             duration: started.elapsed(),
-            excluded: extensions.get().map_or(Duration::ZERO, |WaitTime(t)| *t),
-            bytes: response.body().size_hint().exact(),
-            is_terminated: extensions.get::<TerminatedByServer>().is_some(),
+            wait_time: extensions.get().map_or(Duration::ZERO, |WaitTime(t)| *t),
+            response_bytes: response.body().size_hint().exact(),
+            is_terminated_by_server: extensions.get::<TerminatedByServer>().is_some(),
         });
-        match counted {
-            Some(counted) => response.map(|body| body.hold(counted)),
+        match gauge_guard {
+            Some(gauge_guard) => response.map(|body| body.keep_alive_until_sent(gauge_guard)),
             None => response,
         }
     }
@@ -173,7 +173,7 @@ impl Router {
     }
 
     /// The metric labels of a request. Unknown resources get no time series of their own, because clients choose those paths.
-    fn labels(
+    fn metric_labels(
         &self,
         path: Option<&ResourcePath>,
         query: &Query,
@@ -185,7 +185,7 @@ impl Router {
         RequestLabels::new(resource, path, (req.method(), query, req.headers()))
     }
 
-    async fn authenticated(
+    async fn authenticate_and_serve(
         &self,
         client: &Client<'_>,
         path: Option<&ResourcePath>,
@@ -200,14 +200,14 @@ impl Router {
                 req.uri().path(),
             )
             .await;
-        self.metrics.authenticated(user.is_ok());
+        self.metrics.record_authentication(user.is_ok());
         if let Some(not_after) = client.connection.not_after {
-            self.metrics.certificate_used(not_after);
+            self.metrics.record_client_certificate(not_after);
         }
-        let audit = self.audit(client, user.as_ref().ok(), path, query, &req);
+        let audit = self.begin_audit(client, user.as_ref().ok(), path, query, &req);
         let user = match user {
             Ok(user) => {
-                self.acting_user(user, path, query, &req, audit.as_deref())
+                self.apply_impersonation(user, path, query, &req, audit.as_deref())
                     .await
             }
             Err(e) => Err(e),
@@ -222,24 +222,26 @@ impl Router {
             }
         };
         let Some(audit) = audit else {
-            return self.limited(client, &user, path, query, req, None).await;
+            return self
+                .serve_with_flow_control(client, &user, path, query, req, None)
+                .await;
         };
         // Upgraded streams keep the extensions of their request.
         req.extensions_mut().insert(audit.clone());
-        let takes_long =
+        let is_long_running =
             path.is_some_and(|p| p.is_stream() || p.verb(req.method(), query) == "watch");
-        let response = self.limited(client, &user, path, query, req, Some(&*audit));
+        let response = self.serve_with_flow_control(client, &user, path, query, req, Some(&*audit));
         let response = response.await;
-        if takes_long {
-            audit.started(response.status());
-            return response.map(|body| body.hold(audit));
+        if is_long_running {
+            audit.log_response_started(response.status());
+            return response.map(|body| body.keep_alive_until_sent(audit));
         }
-        audit.responded(response.status());
+        audit.record_status_code(response.status());
         response
     }
 
     /// Serves a request under flow control.
-    async fn limited(
+    async fn serve_with_flow_control(
         &self,
         client: &Client<'_>,
         user: &UserInfo,
@@ -251,23 +253,27 @@ impl Router {
         if req.uri().path() == kontiki_tunnel::PATH {
             // A node opens a tunnel here, through which this master can connect to its kubelet and pods. The node's certificate is
             // sufficient authorization.
-            let expiry = crate::tunnels::expiry(client.connection.not_after, self.clock.clone());
+            let expiry =
+                crate::tunnels::wait_for_expiry(client.connection.not_after, self.clock.clone());
             return self.streams.tunnels.accept(user, expiry, req, &self.tasks);
         }
-        let admission = self.admission(user, path, query, &req);
+        let flow_request = self.classify_for_flow_control(user, path, query, &req);
         let guards = RequestGuards {
-            admission: &admission,
+            flow_request: &flow_request,
             audit,
         };
         let mut response = match path {
-            Some(path) => self.resource(user, path, query, req, guards).await,
-            None => self.non_resource(user, query, req, guards).await,
+            Some(path) => self.serve_resource(user, path, query, req, guards).await,
+            None => {
+                self.authorize_and_serve_non_resource(user, query, req, guards)
+                    .await
+            }
         };
         if !path.is_some_and(ResourcePath::is_stream) {
-            let waited = admission.waited();
-            response = admission.finish(response);
-            if !waited.is_zero() {
-                add_wait_time(&mut response, waited);
+            let wait_time = flow_request.wait_time();
+            response = flow_request.finish_response(response);
+            if !wait_time.is_zero() {
+                add_wait_time(&mut response, wait_time);
             }
         }
         let certificate = &client.connection.certificate;
@@ -277,21 +283,21 @@ impl Router {
         response
     }
 
-    fn admission(
+    fn classify_for_flow_control(
         &self,
         user: &UserInfo,
         path: Option<&ResourcePath>,
         query: &Query,
         req: &Request<Incoming>,
-    ) -> RequestAdmission {
+    ) -> FlowControlRequest {
         let url_path = req.uri().path();
         let Some(path) = path else {
             let attributes = RequestAttributes {
                 user,
-                verb: &authorizer::path_verb(req.method()),
+                verb: &authorizer::non_resource_verb(req.method()),
                 target: RequestTarget::Path(url_path),
             };
-            return self.flow_control.admission(&attributes, url_path, 1);
+            return self.flow_control.classify(&attributes, url_path, 1);
         };
         let verb = path.verb(req.method(), query);
         let kinds = self.dispatcher.engine.kinds();
@@ -307,11 +313,11 @@ impl Router {
                 namespace: path.authorization_namespace(),
             },
         };
-        self.flow_control.admission(&attributes, url_path, seats)
+        self.flow_control.classify(&attributes, url_path, seats)
     }
 
     /// The user that a request acts as: its own, or the one that it impersonates.
-    async fn acting_user(
+    async fn apply_impersonation(
         &self,
         user: UserInfo,
         path: Option<&ResourcePath>,
@@ -324,7 +330,7 @@ impl Router {
         if !impersonation::is_requested(headers) {
             return Ok(user);
         }
-        let verb = authorizer::path_verb(req.method());
+        let verb = authorizer::non_resource_verb(req.method());
         let attributes = match path {
             Some(path) => Attributes {
                 verb: path.verb(req.method(), query),
@@ -343,22 +349,25 @@ impl Router {
         };
         let user = impersonate(user, headers, &attributes, engine.authorizer(), engine).await?;
         if let Some(audit) = audit {
-            audit.impersonated(&user);
+            audit.record_impersonation(&user);
         }
         Ok(user)
     }
 
-    async fn non_resource(
+    async fn authorize_and_serve_non_resource(
         &self,
         user: &UserInfo,
         query: &Query,
         req: Request<Incoming>,
         guards: RequestGuards<'_>,
     ) -> Response<Body> {
-        let RequestGuards { admission, audit } = guards;
+        let RequestGuards {
+            flow_request,
+            audit,
+        } = guards;
         let path = req.uri().path().to_owned();
         let attributes = Attributes {
-            verb: &authorizer::path_verb(req.method()),
+            verb: &authorizer::non_resource_verb(req.method()),
             path: &path,
             ..Attributes::default()
         };
@@ -369,20 +378,17 @@ impl Router {
             }
             return forbidden(&e, req.headers());
         }
-        if let (Some(rest), Some(e)) = (
-            path.strip_prefix(endpoints::ENDPOINTS_PATH),
-            &self.endpoints,
-        ) {
-            let answer =
-                custom_endpoints::answer(e.as_ref(), user.clone(), rest, query, req, admission);
-            return with_deadline(answer).await;
+        if let (Some(rest), Some(e)) = (path.strip_prefix(ENDPOINTS_PATH), &self.endpoints) {
+            let response =
+                custom_endpoints::serve(e.as_ref(), user.clone(), rest, query, req, flow_request);
+            return with_deadline(response).await;
         }
-        let extension = self.extension(&path);
-        let started = match &extension {
-            Some(_) => admission.delegate().await,
-            None => admission.start().await,
+        let extension = self.extension_for_document(&path);
+        let seats = match &extension {
+            Some(_) => flow_request.wait_and_release_seats().await,
+            None => flow_request.wait_for_seats().await,
         };
-        if let Err(e) = started {
+        if let Err(e) = seats {
             return respond::api_error(&e);
         }
         if let Some(service) = extension {
@@ -391,7 +397,7 @@ impl Router {
         self.serve_non_resource(&path, query, &req).await
     }
 
-    async fn resource(
+    async fn serve_resource(
         &self,
         user: &UserInfo,
         path: &ResourcePath,
@@ -406,7 +412,7 @@ impl Router {
         let is_mutating = !matches!(*req.method(), Method::GET | Method::HEAD | Method::OPTIONS);
         // Mutating requests wait for their seats (their share of concurrency in API Priority and Fairness) later, after their body has been
         // read.
-        if !is_mutating && let Err(e) = guards.admission.start().await {
+        if !is_mutating && let Err(e) = guards.flow_request.wait_for_seats().await {
             return respond::api_error(&e);
         }
         if path.verb(req.method(), query) == "watch" {
@@ -437,14 +443,14 @@ impl Router {
             accept: header(ACCEPT),
             content_type: header(CONTENT_TYPE),
             user_agent: header(USER_AGENT),
-            body: RequestBody::Incoming(&mut body, guards.admission),
+            body: RequestBody::Incoming(&mut body, guards.flow_request),
             fence: None,
             audit: guards.audit,
         };
         let ResourceResponse {
             result,
             warnings,
-            accepted,
+            accepted_media_type: accepted,
             webhook_time,
         } = Box::pin(self.dispatcher.dispatch(request)).await;
         let format = ResponseFormat {
@@ -460,11 +466,11 @@ impl Router {
             Ok(Reply::List(kind, list)) => respond::list(&kind, list, &format),
             Ok(Reply::Value(status, v)) => respond::encoded(status, &v, &format),
             Ok(Reply::Watch(kind, watch)) => {
-                let metrics = self.metrics.watch(kind.resource);
+                let metrics = self.metrics.track_watch(kind.resource);
                 let encoder = WatchEncoder::new(kind, accepted, self.clock.clone());
                 let server = self.tasks.token().clone();
                 let body = WatchBody::new(*watch, encoder, metrics, server);
-                let content_type = accepted.format.stream_type();
+                let content_type = accepted.format.watch_content_type();
                 respond::with_content_type(
                     StatusCode::OK,
                     content_type,
@@ -476,7 +482,7 @@ impl Router {
                 return self.streams.forward(upstream, path, req).await;
             }
             Ok(Reply::Extension(service)) => {
-                if let Err(e) = guards.admission.delegate().await {
+                if let Err(e) = guards.flow_request.wait_and_release_seats().await {
                     return respond::api_error(&e);
                 }
                 let req = Request::from_parts(head, body);
@@ -485,7 +491,7 @@ impl Router {
             }
             // Upstream has already sent the response headers at this point, so the error is the watch's only event.
             Err(DispatchError::Other(e)) if is_watch && e.reason() == Reason::Expired => {
-                let content_type = accepted.format.stream_type();
+                let content_type = accepted.format.watch_content_type();
                 let event = error_event(&e, accepted.format);
                 respond::with_content_type(StatusCode::OK, content_type, event)
             }
@@ -493,7 +499,7 @@ impl Router {
             Err(DispatchError::Forbidden(e)) => forbidden(&e, &head.headers),
             Err(DispatchError::UnknownGroup) => respond::page_not_found(),
         };
-        respond::warn(&mut response, &warnings);
+        respond::add_warnings(&mut response, &warnings);
         if !webhook_time.is_zero() {
             add_wait_time(&mut response, webhook_time);
         }
@@ -523,12 +529,12 @@ async fn with_deadline(response: impl Future<Output = Response<Body>>) -> Respon
     let response = tokio::time::timeout(REQUEST_TIME_MAX, Box::pin(response));
     response.await.unwrap_or_else(|_| {
         let message = "Timeout: request did not complete within requested timeout";
-        terminated(&ApiError::new(Reason::Timeout, message))
+        terminated_response(&ApiError::new(Reason::Timeout, message))
     })
 }
 
 /// The response to a request that this server terminates to protect itself.
-fn terminated(e: &ApiError) -> Response<Body> {
+fn terminated_response(e: &ApiError) -> Response<Body> {
     let mut response = respond::api_error(e);
     response.extensions_mut().insert(TerminatedByServer);
     response
@@ -542,7 +548,7 @@ mod tests {
     fn a_certificate_expires_while_its_connection_is_open() {
         let at = |seconds| Timestamp::from_second(seconds).expect("a time");
         let connection = ClientConnection {
-            certificate: ClientCertificate::Valid(UserInfo::server()),
+            certificate: ClientCertificate::Valid(UserInfo::api_server()),
             not_after: Some(at(100)),
             address: IpAddr::from([127, 0, 0, 1]),
         };

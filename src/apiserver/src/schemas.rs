@@ -1,7 +1,7 @@
 //! Looks up the schemas of built-in kinds, and encodes objects as protobuf with them. No I/O.
 
 use kontiki_api::{ApiError, Reason, Resource};
-use kontiki_schema::{Expected, Schema, Schemas, Strictness};
+use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness};
 use serde_json::Value;
 
 use crate::options::FieldValidation;
@@ -18,8 +18,8 @@ pub(crate) fn for_kind(group: &str, version: &str, kind: &str) -> &'static Schem
         .unwrap_or_else(|| panic!("there is no schema of {group}/{version} {kind}"))
 }
 
-pub(crate) fn expected(resource: &'static Resource) -> Expected<'static> {
-    Expected {
+pub(crate) fn expected_gvk(resource: &'static Resource) -> ExpectedKind<'static> {
+    ExpectedKind {
         group: resource.group,
         version: resource.version,
         kind: resource.kind,
@@ -46,14 +46,14 @@ pub(crate) fn delete_options() -> &'static Schema {
 }
 
 /// Encodes an object as protobuf; 406 if its kind has no such form.
-pub(crate) fn protobuf(value: &Value) -> Result<Vec<u8>, ApiError> {
+pub(crate) fn encode_protobuf(value: &Value) -> Result<Vec<u8>, ApiError> {
     let text = |k: &str| value.get(k).and_then(Value::as_str).unwrap_or_default();
     kontiki_schema::protobuf::encode(text("apiVersion"), text("kind"), value)
         .map_err(|e| ApiError::new(Reason::NotAcceptable, e.to_string()))
 }
 
 /// Encodes a list of a resource's objects as protobuf; 406 if its kind has no such form.
-pub(crate) fn protobuf_list(
+pub(crate) fn encode_protobuf_list(
     resource: &Resource,
     metadata: Value,
     items: impl Iterator<Item = Value>,

@@ -22,7 +22,7 @@ pub(crate) struct ServedKinds {
     built_in: Vec<Arc<Kind>>,
     /// The built-in kinds by plural name, which several groups and versions can share.
     by_plural: HashMap<&'static str, Vec<Arc<Kind>>>,
-    custom: Arc<CustomKinds>,
+    custom_kinds: Arc<CustomKinds>,
     api_services: Arc<ApiServices>,
 }
 
@@ -40,9 +40,9 @@ impl ServedKinds {
                 return Some(Box::new(DefinitionFollower(custom.clone())));
             }
             rbac_follower::follower(rbac, r.group, r.plural)
-                .or_else(|| webhooks.follower(r.group, r.plural))
-                .or_else(|| policies.follower(r.group, r.plural))
-                .or_else(|| api_services.follower(r.group, r.plural))
+                .or_else(|| webhooks.cache_follower(r.group, r.plural))
+                .or_else(|| policies.cache_follower(r.group, r.plural))
+                .or_else(|| api_services.cache_follower(r.group, r.plural))
         };
         let mut caches: HashMap<String, Arc<Cache>> = HashMap::new();
         let mut built_in = Vec::new();
@@ -50,14 +50,14 @@ impl ServedKinds {
         for resource in built_in_resources() {
             let storage = storage_resource(resource);
             let strategy_of = |r: &Resource| strategy(r.group, r.plural);
-            let prefix = keys::resource(storage.group, storage.plural);
+            let prefix = keys::resource_prefix(storage.group, storage.plural);
             let cache = caches.entry(prefix.clone()).or_insert_with(|| {
                 let strategy = SharedStrategy::BuiltIn(strategy_of(storage));
                 Arc::new(Cache::new(prefix, strategy).with_follower(follower(storage)))
             });
             let kind = Arc::new(Kind {
                 resource,
-                storage,
+                storage_resource: storage,
                 strategy: SharedStrategy::BuiltIn(strategy_of(resource)),
                 options: strategy_of(resource).options(),
                 cache: cache.clone(),
@@ -70,7 +70,7 @@ impl ServedKinds {
         ServedKinds {
             built_in,
             by_plural,
-            custom,
+            custom_kinds: custom,
             api_services,
         }
     }
@@ -78,12 +78,12 @@ impl ServedKinds {
     /// All kinds: the built-in ones in the order of the catalogue, then the others.
     pub(crate) fn all(&self) -> Vec<Arc<Kind>> {
         let built_in = self.built_in.iter().cloned();
-        built_in.chain(self.custom.all()).collect()
+        built_in.chain(self.custom_kinds.all()).collect()
     }
 
     /// The kinds that definitions add.
-    pub(crate) fn custom(&self) -> &Arc<CustomKinds> {
-        &self.custom
+    pub(crate) fn custom_kinds(&self) -> &Arc<CustomKinds> {
+        &self.custom_kinds
     }
 
     /// The APIServices, with the kinds that extension servers add.
@@ -93,7 +93,7 @@ impl ServedKinds {
 
     /// A counter that increases with every change that is visible in discovery.
     pub(crate) fn generation(&self) -> u64 {
-        self.custom.generation() + self.api_services.generation()
+        self.custom_kinds.generation() + self.api_services.generation()
     }
 
     /// The built-in kinds, in the order of the catalogue.
@@ -101,15 +101,16 @@ impl ServedKinds {
         &self.built_in
     }
 
-    /// The served CustomResourceDefinitions whose names end with `name_end`.
-    pub(crate) fn definitions(&self, name_end: &str) -> Vec<Value> {
-        let definitions = self.stored("apiextensions.k8s.io", "customresourcedefinitions");
+    /// The served CustomResourceDefinitions whose names end with `name_suffix`.
+    pub(crate) fn definitions(&self, name_suffix: &str) -> Vec<Value> {
+        let definitions = self.storage_kind("apiextensions.k8s.io", "customresourcedefinitions");
         let definitions = definitions
             .expect("CustomResourceDefinitions are built in")
             .cache
             .snapshot(&Filter::default());
         let served = definitions.entries.iter();
-        let served = served.filter(|e| e.name.ends_with(name_end) && self.custom.serves(&e.name));
+        let served =
+            served.filter(|e| e.name.ends_with(name_suffix) && self.custom_kinds.serves(&e.name));
         served.map(|e| e.decode()).collect()
     }
 
@@ -122,7 +123,7 @@ impl ServedKinds {
     fn find(&self, plural: &str, matches: impl Fn(&Kind) -> bool) -> Option<Arc<Kind>> {
         let mut built_in = self.by_plural.get(plural).into_iter().flatten();
         let found = built_in.find(|k| matches(k)).cloned();
-        found.or_else(|| self.custom.find(plural, matches))
+        found.or_else(|| self.custom_kinds.find(plural, matches))
     }
 
     /// The resource of this name.
@@ -133,7 +134,7 @@ impl ServedKinds {
     }
 
     /// The resource of this name in the version in which it is stored.
-    pub(crate) fn stored(&self, group: &str, plural: &str) -> Option<Arc<Kind>> {
+    pub(crate) fn storage_kind(&self, group: &str, plural: &str) -> Option<Arc<Kind>> {
         self.find(plural, |k| {
             k.resource.group == group && k.is_storage_version()
         })

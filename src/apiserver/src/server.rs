@@ -90,13 +90,13 @@ impl Server {
             let server = self.clone();
             tasks.spawn_transient("connection", async move {
                 let _counted = server.metrics.track_connection();
-                server.connection(tcp, open).await;
+                server.serve_connection(tcp, open).await;
             });
         }
     }
 
-    async fn connection(&self, tcp: TcpStream, open: OpenConnection) {
-        let token = open.closed();
+    async fn serve_connection(&self, tcp: TcpStream, open: OpenConnection) {
+        let token = open.close_token();
         let address = match tcp.set_nodelay(true).and_then(|()| tcp.peer_addr()) {
             // A socket on `::` reports IPv4 clients with IPv6 addresses.
             Ok(address) => address.ip().to_canonical(),
@@ -147,7 +147,7 @@ impl Server {
                 if response.extensions().get::<Authenticated>().is_some() {
                     connection.set_authenticated();
                 }
-                Ok::<_, Infallible>(response.map(|body| request.respond(body)))
+                Ok::<_, Infallible>(response.map(|body| request.track_body(body)))
             })
         });
         let (alive, dropped) = oneshot::channel();
@@ -167,7 +167,7 @@ impl Server {
                 .serve_connection(io, service);
             tokio::pin!(conn);
             tokio::select! {
-                r = conn.as_mut() => ended(r),
+                r = conn.as_mut() => log_connection_error(r),
                 () = token.cancelled() => {
                     conn.as_mut().graceful_shutdown();
                     drop(tokio::time::timeout(DRAIN_TIME_MAX, conn).await);
@@ -182,7 +182,7 @@ impl Server {
                 .with_upgrades();
             tokio::pin!(conn);
             tokio::select! {
-                r = conn.as_mut() => ended(r),
+                r = conn.as_mut() => log_connection_error(r),
                 () = token.cancelled() => {
                     conn.as_mut().graceful_shutdown();
                     drop(tokio::time::timeout(DRAIN_TIME_MAX, conn).await);
@@ -198,7 +198,7 @@ impl Server {
     }
 }
 
-fn ended(r: Result<(), hyper::Error>) {
+fn log_connection_error(r: Result<(), hyper::Error>) {
     if let Err(e) = r {
         tracing::debug!(error = %e, "a connection ended");
     }
@@ -232,10 +232,10 @@ struct HeaderDeadline<S> {
     /// `None` for HTTP/2.
     http1: Option<Arc<Connection>>,
     /// How many of the first [`PREFACE_BYTES`] bytes have not arrived yet.
-    missing: usize,
+    preface_bytes_missing: usize,
     deadline: Pin<Box<tokio::time::Sleep>>,
     /// Its receiver learns when the stream is dropped.
-    _alive: oneshot::Sender<()>,
+    _drop_signal: oneshot::Sender<()>,
 }
 
 impl<S> HeaderDeadline<S> {
@@ -247,9 +247,9 @@ impl<S> HeaderDeadline<S> {
         HeaderDeadline {
             inner,
             http1,
-            missing: PREFACE_BYTES,
+            preface_bytes_missing: PREFACE_BYTES,
             deadline: Box::pin(tokio::time::sleep(HEADER_TIME_MAX)),
-            _alive: alive,
+            _drop_signal: alive,
         }
     }
 }
@@ -264,11 +264,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeaderDeadline<S> {
         let before = buf.filled().len();
         let r = Pin::new(&mut this.inner).poll_read(cx, buf);
         let received = buf.filled().len() - before;
-        this.missing = this.missing.saturating_sub(received);
+        this.preface_bytes_missing = this.preface_bytes_missing.saturating_sub(received);
         if let Some(connection) = this.http1.as_ref().filter(|_| received > 0) {
             connection.record_bytes_received();
         }
-        if r.is_pending() && this.missing > 0 && this.deadline.as_mut().poll(cx).is_ready() {
+        if r.is_pending()
+            && this.preface_bytes_missing > 0
+            && this.deadline.as_mut().poll(cx).is_ready()
+        {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         r

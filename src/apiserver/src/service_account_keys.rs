@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::keys;
 use crate::masters::Members;
-use crate::store_error::unavailable;
+use crate::store_error::store_api_error;
 
 /// The version of [`KeysRecord`].
 const VERSION: u32 = 1;
@@ -63,7 +63,7 @@ pub struct ServiceAccountKeysConfig {
     /// The private key of the CA of the masters, which only they have.
     pub peer_ca_key_pem: String,
     /// The member id of this master.
-    pub member: u64,
+    pub member_id: u64,
     /// The members of the cluster.
     pub masters: Arc<dyn Members>,
     /// The clock for the creation time of keys.
@@ -73,9 +73,9 @@ pub struct ServiceAccountKeysConfig {
 /// The cluster's token signing keys, except for the initial one.
 pub struct ServiceAccountKeys {
     store: Arc<dyn Store>,
-    masters_key: EncryptionKey,
+    key_encryption_key: EncryptionKey,
     config: ServiceAccountKeysConfig,
-    followed: OnceLock<(Arc<ServiceAccountTokens>, ObserverRegistration)>,
+    observer: OnceLock<(Arc<ServiceAccountTokens>, ObserverRegistration)>,
 }
 
 impl std::fmt::Debug for ServiceAccountKeys {
@@ -93,33 +93,34 @@ impl ServiceAccountKeys {
         store: Arc<dyn Store>,
         config: ServiceAccountKeysConfig,
     ) -> Result<Arc<ServiceAccountKeys>, kontiki_pki::Error> {
-        let masters_key = EncryptionKey::derive(&config.peer_ca_key_pem, "service account keys")?;
+        let key_encryption_key =
+            EncryptionKey::derive(&config.peer_ca_key_pem, "service account keys")?;
         Ok(Arc::new(ServiceAccountKeys {
             store,
-            masters_key,
+            key_encryption_key,
             config,
-            followed: OnceLock::new(),
+            observer: OnceLock::new(),
         }))
     }
 
     /// Passes the keys to the token signer and verifier, now and whenever they change, and registers that this master does so.
-    pub(crate) fn follow(
+    pub(crate) fn start_observing(
         self: &Arc<Self>,
         tokens: &Arc<ServiceAccountTokens>,
         tasks: &Tasks,
     ) -> Result<(), StoreError> {
         let observer = Arc::new(KeysObserver {
-            masters_key: self.masters_key.clone(),
+            key_encryption_key: self.key_encryption_key.clone(),
             tokens: tokens.clone(),
         });
         let range = Range::prefix(keys::SERVICE_ACCOUNT_KEYS);
         let registration = self.store.observe(range, observer)?;
         // The cell is empty, because each API server has its own `ServiceAccountKeys`.
-        drop(self.followed.set((tokens.clone(), registration)));
-        let (me, token) = (self.clone(), tasks.token().clone());
+        drop(self.observer.set((tokens.clone(), registration)));
+        let (this, token) = (self.clone(), tasks.token().clone());
         tasks.spawn_transient("service account keys", async move {
             let mut backoff = Backoff::new(REGISTER_DELAY_INITIAL, REGISTER_DELAY_MAX);
-            while me.register().await.is_err() {
+            while this.register().await.is_err() {
                 tokio::select! {
                     () = token.cancelled() => return,
                     () = tokio::time::sleep(backoff.next_delay()) => {}
@@ -131,7 +132,7 @@ impl ServiceAccountKeys {
 
     /// Registers that this master reads the keys. Releases without key rotation never register.
     async fn register(&self) -> Result<(), StoreError> {
-        let key = master_key(self.config.member);
+        let key = registration_storage_key(self.config.member_id);
         let registered = self.store.get(&key, None)?;
         if registered.is_some_and(|kv| kv.value == READS_RSA_KEYS) {
             return Ok(());
@@ -147,16 +148,16 @@ impl ServiceAccountKeys {
     /// # Errors
     /// The store is unavailable.
     pub async fn status(&self) -> Result<Vec<KeyStatus>, ApiError> {
-        let reached = self.store.read_index().await;
-        reached.map_err(|e| unavailable(&e))?;
-        let followed = self.followed.get();
-        Ok(followed.map_or_else(Vec::new, |(tokens, _)| tokens.keys()))
+        let read_index = self.store.read_index().await;
+        read_index.map_err(|e| store_api_error(&e))?;
+        let observer = self.observer.get();
+        Ok(observer.map_or_else(Vec::new, |(tokens, _)| tokens.keys()))
     }
 
     /// Whether the cluster has an RSA key, which earlier versions cannot read.
     pub fn has_rsa_key(&self) -> bool {
-        let followed = self.followed.get();
-        followed.is_some_and(|(tokens, _)| tokens.uses(SignatureAlgorithm::Rs256))
+        let observer = self.observer.get();
+        observer.is_some_and(|(tokens, _)| tokens.has_key_with_algorithm(SignatureAlgorithm::Rs256))
     }
 
     /// Adds the operator's key (PKCS #8 in PEM), or else a generated ECDSA key. The key signs after [`SIGNING_DELAY`]. Tokens of earlier
@@ -166,7 +167,7 @@ impl ServiceAccountKeys {
     /// The key is not usable, a generated key would replace an RSA key, a key that was added before does not sign yet, a master does
     /// not support the key, or the store is unavailable.
     pub async fn rotate(&self, key_pem: Option<&str>) -> Result<(), ApiError> {
-        let unavailable = |e: StoreError| unavailable(&e);
+        let unavailable = |e: StoreError| store_api_error(&e);
         for _ in 0..TRIES_MAX {
             self.store.read_index().await.map_err(unavailable)?;
             let key = Bytes::from_static(keys::SERVICE_ACCOUNT_KEYS);
@@ -180,9 +181,9 @@ impl ServiceAccountKeys {
                 },
             };
             let now = self.config.clock.now();
-            check_newest(&record, now)?;
+            check_can_add_key(&record, now)?;
             let (new, algorithm) = self.new_key(key_pem, now)?;
-            self.check_masters(algorithm).await?;
+            self.check_all_masters_support(algorithm).await?;
             record.keys.push(self.encrypt(&new)?);
             let value = serde_json::to_vec(&record).map_err(ApiError::internal)?;
             let preconditions = vec![Precondition::ModRevision {
@@ -205,7 +206,7 @@ impl ServiceAccountKeys {
         key_pem: Option<&str>,
         now: Timestamp,
     ) -> Result<(RotatedKey, SignatureAlgorithm), ApiError> {
-        let (tokens, _) = self.followed.get().ok_or_else(|| {
+        let (tokens, _) = self.observer.get().ok_or_else(|| {
             ApiError::new(Reason::ServiceUnavailable, "the keys are not known yet")
         })?;
         let newest = tokens.keys().last().map(|key| key.algorithm);
@@ -225,7 +226,7 @@ impl ServiceAccountKeys {
     }
 
     fn encrypt(&self, key: &RotatedKey) -> Result<StoredKey, ApiError> {
-        let encrypted = self.masters_key.encrypt(PURPOSE, &key.pkcs8);
+        let encrypted = self.key_encryption_key.encrypt(PURPOSE, &key.pkcs8);
         Ok(StoredKey {
             created: key.created,
             encrypted: BASE64.encode(encrypted.map_err(ApiError::internal)?),
@@ -233,17 +234,22 @@ impl ServiceAccountKeys {
     }
 
     /// Checks that all masters read a key with this algorithm.
-    async fn check_masters(&self, algorithm: SignatureAlgorithm) -> Result<(), ApiError> {
+    async fn check_all_masters_support(
+        &self,
+        algorithm: SignatureAlgorithm,
+    ) -> Result<(), ApiError> {
         let members = self.config.masters.last_contacts().await;
         let members = members.ok_or_else(|| {
             let why = "the members of the cluster are not known yet";
             ApiError::new(Reason::ServiceUnavailable, why)
         })?;
         for member in members.into_keys() {
-            let registered = self.store.get(&master_key(member), None);
-            let reads_key = registered.map_err(|e| unavailable(&e))?.is_some_and(|kv| {
-                algorithm == SignatureAlgorithm::Es256 || kv.value == READS_RSA_KEYS
-            });
+            let registered = self.store.get(&registration_storage_key(member), None);
+            let reads_key = registered
+                .map_err(|e| store_api_error(&e))?
+                .is_some_and(|kv| {
+                    algorithm == SignatureAlgorithm::Es256 || kv.value == READS_RSA_KEYS
+                });
             if !reads_key {
                 return Err(conflict(format!(
                     "master {member:016x} has not registered that it supports the new key: it has just started, or runs an earlier \
@@ -256,7 +262,7 @@ impl ServiceAccountKeys {
 }
 
 /// Whether another key can be added: the newest one signs, and there are not too many.
-fn check_newest(record: &KeysRecord, now: Timestamp) -> Result<(), ApiError> {
+fn check_can_add_key(record: &KeysRecord, now: Timestamp) -> Result<(), ApiError> {
     let newest = record.keys.last().map(|k| k.created);
     let signs_from = newest.and_then(|t| t.checked_add(SIGNING_DELAY).ok());
     if let Some(time) = signs_from.filter(|t| *t > now) {
@@ -276,7 +282,7 @@ fn conflict(why: impl Into<String>) -> ApiError {
 }
 
 /// The storage key under which a master registers.
-fn master_key(member: u64) -> Bytes {
+fn registration_storage_key(member: u64) -> Bytes {
     Bytes::from(format!("{}{member:016x}", keys::SERVICE_ACCOUNT_MASTERS))
 }
 
@@ -293,28 +299,28 @@ fn parse(value: &[u8]) -> Result<KeysRecord, String> {
 
 /// Passes changed keys to the token signer and verifier.
 struct KeysObserver {
-    masters_key: EncryptionKey,
+    key_encryption_key: EncryptionKey,
     tokens: Arc<ServiceAccountTokens>,
 }
 
 impl KeysObserver {
-    fn read(&self, value: Option<&[u8]>) -> Result<(), String> {
+    fn apply_record(&self, value: Option<&[u8]>) -> Result<(), String> {
         let record = value.map(parse).transpose()?;
         let stored = record.iter().flat_map(|r| &r.keys);
         let decrypted = stored.map(|key| {
             let encrypted = BASE64.decode(&key.encrypted).ok();
-            let pkcs8 = encrypted.and_then(|e| self.masters_key.decrypt(PURPOSE, &e).ok());
+            let pkcs8 = encrypted.and_then(|e| self.key_encryption_key.decrypt(PURPOSE, &e).ok());
             let pkcs8 = pkcs8.ok_or("they were encrypted by masters with another peer-ca.key")?;
             let created = key.created;
             Ok(RotatedKey { pkcs8, created })
         });
         let newer = decrypted.collect::<Result<Vec<_>, &str>>()?;
         let set = self.tokens.set_rotated_keys(&newer);
-        set.map_err(|e| kontiki_base::chain(&e))
+        set.map_err(|e| kontiki_base::error_chain(&e))
     }
 
-    fn follow(&self, value: Option<&[u8]>) {
-        if let Err(error) = self.read(value) {
+    fn apply_or_log(&self, value: Option<&[u8]>) {
+        if let Err(error) = self.apply_record(value) {
             tracing::error!(
                 error,
                 "cannot read the service account signing keys; keeping the current ones"
@@ -324,16 +330,16 @@ impl KeysObserver {
 }
 
 impl Observer for KeysObserver {
-    fn replace(&self, parts: Vec<StatePart<'_>>, _: Revision) {
+    fn replace_state(&self, parts: Vec<StatePart<'_>>, _: Revision) {
         let mut all = parts.into_iter().flatten();
         let found = all.find(|kv| kv.key == keys::SERVICE_ACCOUNT_KEYS);
-        self.follow(found.as_ref().map(|kv| &*kv.value));
+        self.apply_or_log(found.as_ref().map(|kv| &*kv.value));
     }
 
-    fn applied(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<Change>]) {
         let mut changes = changes.iter().rev();
         if let Some(change) = changes.find(|c| c.key == keys::SERVICE_ACCOUNT_KEYS) {
-            self.follow(change.value.as_deref());
+            self.apply_or_log(change.value.as_deref());
         }
     }
 }

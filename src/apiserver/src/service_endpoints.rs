@@ -129,18 +129,18 @@ fn ready_endpoint(
 ) -> Result<Option<ServiceEndpoint>, ApiError> {
     let (namespace, name) = (object::namespace(service), object::name(service));
     let ports = object::list(service, &["spec", "ports"]);
-    let wanted = ports.iter().find(|p| {
+    let service_port = ports.iter().find(|p| {
         port.is_empty()
             || object::text(p, &["name"]) == port
             || object::int(p, &["port"]).is_some_and(|n| n.to_string() == port)
     });
-    if wanted.is_none() && port.parse::<u16>().is_ok() {
+    if service_port.is_none() && port.parse::<u16>().is_ok() {
         let why = format!("no service port {port} found for service {name:?}");
         return Err(ApiError::new(Reason::ServiceUnavailable, why));
     }
-    let port_name = wanted.map_or("", |p| object::text(p, &["name"]));
+    let port_name = service_port.map_or("", |p| object::text(p, &["name"]));
     let mut ready = Vec::new();
-    objects.each_in_namespace(
+    objects.for_each_in_namespace(
         "discovery.k8s.io",
         "endpointslices",
         namespace,

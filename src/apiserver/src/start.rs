@@ -24,7 +24,7 @@ use crate::bootstrap;
 use crate::cluster_id::ClusterId;
 use crate::config::Config;
 use crate::connections::{ConnectionLimits, Connections};
-use crate::custom_resources;
+use crate::crd_controllers;
 use crate::discovery::DiscoveryCache;
 use crate::dispatch::Dispatcher;
 use crate::engine::Engine;
@@ -89,7 +89,7 @@ pub enum StartError {
 pub struct ApiServer;
 
 /// A running server. It stops with the tasks that it was started with.
-pub struct Running {
+pub struct RunningApiServer {
     /// The addresses that it listens on.
     pub local_addresses: Vec<SocketAddr>,
     /// The API for the components of the same process, without HTTP.
@@ -97,12 +97,12 @@ pub struct Running {
     dispatcher: Arc<Dispatcher>,
     health: Arc<Health>,
     tasks: Tasks,
-    observation: Arc<ObserverRegistration>,
+    observer_registration: Arc<ObserverRegistration>,
 }
 
-impl Running {
+impl RunningApiServer {
     /// Whether the caches are filled and the bootstrap objects exist.
-    pub fn ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         self.health.is_ready()
     }
 
@@ -111,10 +111,11 @@ impl Running {
     ///
     /// # Errors
     /// Another master has a later term, or the store is unavailable.
-    pub async fn lead(&self, leader: &Leader) -> Result<Arc<dyn Api>, CallError> {
-        let fence = self.dispatcher.engine.lead(leader).await;
+    pub async fn acquire_fence(&self, leader: &Leader) -> Result<Arc<dyn Api>, CallError> {
+        let fence = self.dispatcher.engine.acquire_fence(leader).await;
         let fence = fence.map_err(call_error)?;
-        let (dispatcher, observation) = (self.dispatcher.clone(), self.observation.clone());
+        let (dispatcher, observation) =
+            (self.dispatcher.clone(), self.observer_registration.clone());
         Ok(Arc::new(InProcessApi::new(
             dispatcher,
             Some(fence),
@@ -149,13 +150,13 @@ impl Running {
     /// Waits until the server is [ready](Self::ready) or has stopped.
     pub async fn wait_ready(&self) {
         const POLL: Duration = Duration::from_millis(2);
-        while !self.ready() && !self.tasks.token().is_cancelled() {
+        while !self.is_ready() && !self.tasks.token().is_cancelled() {
             tokio::time::sleep(POLL).await;
         }
     }
 }
 
-impl std::fmt::Debug for Running {
+impl std::fmt::Debug for RunningApiServer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Running")
             .field("local_addresses", &self.local_addresses)
@@ -173,16 +174,16 @@ impl ApiServer {
         store: Arc<dyn Store>,
         metrics: &Metrics,
         tasks: &Tasks,
-    ) -> Result<Running, StartError> {
+    ) -> Result<RunningApiServer, StartError> {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         let tunnels = Tunnels::default();
-        let pods = Arc::new(PodDialer {
+        let dialer = Arc::new(PodDialer {
             tunnels: tunnels.clone(),
             tunnels_only: config.tunnels_only,
         });
         let server_metrics = ServerMetrics::new(metrics);
         let webhook_client = WebhookClient {
-            pods: pods.clone(),
+            dialer: dialer.clone(),
             tasks: tasks.clone(),
             metrics: server_metrics.webhooks.clone(),
         };
@@ -196,7 +197,7 @@ impl ApiServer {
         );
         let engine = Arc::new(engine);
         let client_certificates = ClientCertificateVerifier::new(&config.client_ca_pem)?;
-        let tls_config = tls::server(&config.serving, &client_certificates)?;
+        let tls_config = tls::server(&config.serving_certificate, &client_certificates)?;
         let tokens = Arc::new(ServiceAccountTokens::new(
             &config.service_account_key_pem,
             config.service_account_issuer.clone(),
@@ -205,7 +206,7 @@ impl ApiServer {
             clock.clone(),
         )?);
         if let Some(keys) = &config.service_account_keys {
-            keys.follow(&tokens, tasks)?;
+            keys.start_observing(&tokens, tasks)?;
         }
         let documents = Arc::new(HttpsDocumentClient {
             tasks: tasks.clone(),
@@ -223,19 +224,19 @@ impl ApiServer {
         if let Some(path) = config.authentication_config.clone() {
             let file = AuthenticationFile {
                 path: path.clone(),
-                own_issuers: config
+                service_account_issuers: config
                     .service_account_issuer
                     .urls()
                     .map(String::from)
                     .collect(),
                 jwt,
-                requests: authenticator.clone(),
+                request_authenticator: authenticator.clone(),
             };
             let text = file.load();
             let text = text.map_err(|why| StartError::AuthenticationConfig { path, why })?;
             let (metrics, stop) = (metrics.clone(), tasks.token().clone());
             tasks.spawn("authentication configuration", async move {
-                file.follow(text, &metrics, stop).await;
+                file.reload_periodically(text, &metrics, stop).await;
             });
         }
         let connectors = TlsConnectors::new(config.kubelet.as_ref())?;
@@ -252,12 +253,12 @@ impl ApiServer {
             .filter_map(|l| l.local_addr().ok())
             .collect();
         let port = local_addresses.first().map_or(0, SocketAddr::port);
-        let observation = Arc::new(store.observe(Range::prefix(keys::ROOT), engine.feed())?);
+        let observation = Arc::new(store.observe(Range::prefix(keys::ROOT), engine.cache_feed())?);
         let openapi = Arc::new(OpenApi::new(engine.kinds(), clock.now()));
         let aggregator = Arc::new(Aggregator {
             engine: engine.clone(),
-            pods,
-            certificate: config.front_proxy.clone(),
+            dialer,
+            certificate: config.front_proxy_certificate.clone(),
             tasks: tasks.clone(),
             clients: Mutex::default(),
         });
@@ -301,7 +302,7 @@ impl ApiServer {
             endpoints: config.endpoints.clone(),
             flow_control: flow_control.clone(),
             tasks: tasks.clone(),
-            started: clock.now(),
+            started_at: clock.now(),
             clock,
             address: SocketAddr::new(config.advertise, port).to_string(),
         });
@@ -341,30 +342,30 @@ impl ApiServer {
             tracing::info!("the API is ready");
             tokio::select! {
                 () = token.cancelled() => {}
-                () = keep_bootstrap_objects(engine, &config, port) => {}
+                () = recreate_bootstrap_objects_periodically(engine, &config, port) => {}
             }
         });
-        custom_resources::start(&in_process, &dispatcher, tasks);
-        Ok(Running {
+        crd_controllers::start(&in_process, &dispatcher, tasks);
+        Ok(RunningApiServer {
             local_addresses,
             in_process,
             dispatcher,
             health,
             tasks: tasks.clone(),
-            observation,
+            observer_registration: observation,
         })
     }
 }
 
 /// Periodically recreates deleted bootstrap objects. A failure to create the Service `kubernetes` is logged once.
-async fn keep_bootstrap_objects(engine: &Engine, config: &Config, port: u16) {
+async fn recreate_bootstrap_objects_periodically(engine: &Engine, config: &Config, port: u16) {
     let mut is_reported = false;
     loop {
         tokio::time::sleep(RESTORE_INTERVAL).await;
-        match bootstrap::restore(engine, config, port).await {
-            Ok(refusal) => {
-                let was_reported = std::mem::replace(&mut is_reported, refusal.is_some());
-                match (refusal, was_reported) {
+        match bootstrap::ensure_essential_objects(engine, config, port).await {
+            Ok(service_error) => {
+                let was_reported = std::mem::replace(&mut is_reported, service_error.is_some());
+                match (service_error, was_reported) {
                     (Some(e), false) => {
                         tracing::warn!(error = %e, "pods cannot reach the API by the Service kubernetes");
                     }

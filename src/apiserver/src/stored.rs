@@ -35,11 +35,11 @@ pub(crate) enum FormatError {
 
 /// Encodes an object for the store, without its resourceVersion.
 pub(crate) fn encode(object: &Value) -> Bytes {
-    encode_with(object, &[])
+    encode_with_defaults(object, &[])
 }
 
 /// Encodes an object, inserting these defaults for fields that it lacks. No default may be in its metadata.
-pub(crate) fn encode_with(object: &Value, defaults: &[EncodedDefault<'_>]) -> Bytes {
+pub(crate) fn encode_with_defaults(object: &Value, defaults: &[EncodedDefault<'_>]) -> Bytes {
     let map = object.as_object().expect("an object is a JSON object");
     let bytes: usize = defaults.iter().map(|d| d.json.len()).sum();
     let mut out = Vec::with_capacity(1024 + bytes);
@@ -51,8 +51,9 @@ pub(crate) fn encode_with(object: &Value, defaults: &[EncodedDefault<'_>]) -> By
             out.push(b',');
         }
     }
-    let body_at = u16::try_from(out.len() - HEADER_BYTES).expect("apiVersion and kind are short");
-    out[1..3].copy_from_slice(&body_at.to_le_bytes());
+    let body_offset =
+        u16::try_from(out.len() - HEADER_BYTES).expect("apiVersion and kind are short");
+    out[1..3].copy_from_slice(&body_offset.to_le_bytes());
     out.extend_from_slice(METADATA);
     let mut first = true;
     for (key, v) in map
@@ -72,25 +73,25 @@ pub(crate) fn encode_with(object: &Value, defaults: &[EncodedDefault<'_>]) -> By
     assert!(!first, "an object has a name and a uid");
     out.push(b'}');
     if defaults.is_empty() {
-        for (key, v) in map.iter().filter(|(key, _)| !is_first(key)) {
+        for (key, v) in map.iter().filter(|(key, _)| !is_leading_field(key)) {
             out.push(b',');
             write_field(&mut out, key, v);
         }
     } else {
         let defaults: Vec<&EncodedDefault<'_>> = defaults.iter().collect();
-        write_fields_with(&mut out, map, &defaults, 0);
+        write_fields_with_defaults(&mut out, map, &defaults, 0);
     }
     out.push(b'}');
     Bytes::from(out)
 }
 
 /// Whether this top-level field is written before all others.
-fn is_first(key: &str) -> bool {
+fn is_leading_field(key: &str) -> bool {
     matches!(key, "apiVersion" | "kind" | "metadata")
 }
 
 /// Writes the fields of a JSON object at this depth, sorted by name and merged with the defaults that it lacks.
-fn write_fields_with(
+fn write_fields_with_defaults(
     out: &mut Vec<u8>,
     map: &Map<String, Value>,
     defaults: &[&EncodedDefault<'_>],
@@ -105,7 +106,7 @@ fn write_fields_with(
             .push(default);
     }
     for (name, defaults) in defaults_by_field {
-        if depth == 0 && is_first(name) {
+        if depth == 0 && is_leading_field(name) {
             continue;
         }
         if !out.ends_with(b"{") {
@@ -113,14 +114,14 @@ fn write_fields_with(
         }
         match (map.get(name), &defaults[..]) {
             (Some(Value::Object(nested)), [_, ..]) => {
-                key(out, name);
+                write_key(out, name);
                 out.push(b'{');
-                write_fields_with(out, nested, &defaults, depth + 1);
+                write_fields_with_defaults(out, nested, &defaults, depth + 1);
                 out.push(b'}');
             }
             (Some(v), _) => write_field(out, name, v),
             (None, defaults) => {
-                key(out, name);
+                write_key(out, name);
                 defaults
                     .iter()
                     .for_each(|d| out.extend_from_slice(d.json.as_bytes()));
@@ -129,18 +130,18 @@ fn write_fields_with(
     }
 }
 
-fn key(out: &mut Vec<u8>, key: &str) {
+fn write_key(out: &mut Vec<u8>, key: &str) {
     serde_json::to_writer(&mut *out, key).expect("a string is written to memory");
     out.push(b':');
 }
 
 fn write_field(out: &mut Vec<u8>, name: &str, value: &Value) {
-    key(out, name);
+    write_key(out, name);
     serde_json::to_writer(&mut *out, value).expect("a value is written to memory");
 }
 
 /// Splits a stored value into the offset of the body and the JSON.
-fn open(stored: &[u8]) -> Result<(usize, &[u8]), FormatError> {
+fn parse_header(stored: &[u8]) -> Result<(usize, &[u8]), FormatError> {
     let [format, low, high, json @ ..] = stored else {
         return Err(FormatError::Damaged);
     };
@@ -149,22 +150,25 @@ fn open(stored: &[u8]) -> Result<(usize, &[u8]), FormatError> {
         ENCRYPTED => return Err(FormatError::Encrypted),
         other => return Err(FormatError::Unknown(other)),
     }
-    let body_at = usize::from(u16::from_le_bytes([*low, *high]));
-    if json.get(body_at..).is_none_or(|b| !b.starts_with(METADATA)) {
+    let body_offset = usize::from(u16::from_le_bytes([*low, *high]));
+    if json
+        .get(body_offset..)
+        .is_none_or(|b| !b.starts_with(METADATA))
+    {
         return Err(FormatError::Damaged);
     }
-    Ok((body_at, json))
+    Ok((body_offset, json))
 }
 
 /// The JSON of a stored value, without a resourceVersion.
 pub(crate) fn json(stored: &[u8]) -> Result<&[u8], FormatError> {
-    open(stored).map(|(_, json)| json)
+    parse_header(stored).map(|(_, json)| json)
 }
 
 /// The JSON of a stored value, starting at its `metadata`.
 pub(crate) fn metadata(stored: &[u8]) -> Result<&[u8], FormatError> {
     // The constant includes the opening brace of the value.
-    open(stored).map(|(body_at, json)| &json[body_at + METADATA.len() - 1..])
+    parse_header(stored).map(|(body_offset, json)| &json[body_offset + METADATA.len() - 1..])
 }
 
 /// The served bytes of an object: JSON with its resourceVersion.
@@ -173,21 +177,21 @@ pub(crate) struct ServedJson {
     /// The whole object.
     pub(crate) bytes: Bytes,
     /// The offset of the body, after apiVersion and kind.
-    body_at: u16,
+    body_offset: u16,
     /// The number of digits of the revision.
-    digits: u8,
+    revision_digits: u8,
 }
 
 impl ServedJson {
     /// Encodes the object at a revision, between the bytes `before` and `after`. Both results share one buffer.
-    pub(crate) fn wrapped(
+    pub(crate) fn with_prefix_and_suffix(
         stored: &[u8],
         revision: u64,
         before: &[u8],
         after: &[u8],
     ) -> Result<(ServedJson, Bytes), FormatError> {
-        let (body_at, json) = open(stored)?;
-        let insert_at = body_at + METADATA.len();
+        let (body_offset, json) = parse_header(stored)?;
+        let insert_at = body_offset + METADATA.len();
         let digits = revision.to_string();
         let mut out = BytesMut::with_capacity(
             before.len() + json.len() + REVISION.len() + digits.len() + 2 + after.len(),
@@ -201,13 +205,13 @@ impl ServedJson {
         out.put_slice(after);
         let buffer = out.freeze();
         let bytes = buffer.slice(before.len()..buffer.len() - after.len());
-        let body_at = u16::try_from(body_at).map_err(|_| FormatError::Damaged)?;
+        let body_offset = u16::try_from(body_offset).map_err(|_| FormatError::Damaged)?;
         let digits = u8::try_from(digits.len()).expect("a u64 has 20 digits at most");
         Ok((
             ServedJson {
                 bytes,
-                body_at,
-                digits,
+                body_offset,
+                revision_digits: digits,
             },
             buffer,
         ))
@@ -215,23 +219,23 @@ impl ServedJson {
 
     /// Encodes the object at a revision.
     pub(crate) fn new(stored: &[u8], revision: u64) -> Result<ServedJson, FormatError> {
-        ServedJson::wrapped(stored, revision, b"", b"").map(|(s, _)| s)
+        ServedJson::with_prefix_and_suffix(stored, revision, b"", b"").map(|(s, _)| s)
     }
 
     /// The object without its opening brace, apiVersion and kind, for lists.
-    pub(crate) fn body(&self) -> &[u8] {
-        &self.bytes[usize::from(self.body_at)..]
+    pub(crate) fn without_type_meta(&self) -> &[u8] {
+        &self.bytes[usize::from(self.body_offset)..]
     }
 
     /// The bytes from the opening brace of `metadata` to the end of the object.
     pub(crate) fn metadata(&self) -> &[u8] {
-        &self.body()[METADATA.len() - 1..]
+        &self.without_type_meta()[METADATA.len() - 1..]
     }
 
     /// The object with another resourceVersion.
     pub(crate) fn at_revision(&self, revision: u64) -> Bytes {
-        let from = usize::from(self.body_at) + METADATA.len() + REVISION.len();
-        let to = from + usize::from(self.digits);
+        let from = usize::from(self.body_offset) + METADATA.len() + REVISION.len();
+        let to = from + usize::from(self.revision_digits);
         let digits = revision.to_string();
         let mut out = BytesMut::with_capacity(self.bytes.len() + digits.len());
         out.put_slice(&self.bytes[..from]);
@@ -264,7 +268,7 @@ mod tests {
             serde_json::from_slice::<Value>(&served.at_revision(1000)).expect("JSON"),
             want
         );
-        let item = [b"{", served.body()].concat();
+        let item = [b"{", served.without_type_meta()].concat();
         let item: Value = serde_json::from_slice(&item).expect("JSON");
         assert_eq!(
             item,
@@ -291,7 +295,7 @@ mod tests {
         let mut whole = object.clone();
         whole["spec"] = json!({"b": 1, "c": [3], "d": {"e": {"f": 4}}});
         whole["y"] = 2.into();
-        assert_eq!(encode_with(&object, &defaults), encode(&whole));
+        assert_eq!(encode_with_defaults(&object, &defaults), encode(&whole));
     }
 
     #[test]

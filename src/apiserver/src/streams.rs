@@ -26,12 +26,12 @@ use crate::tunnels::Tunnels;
 
 mod dial;
 mod html;
+mod link_rewriter;
 mod locate;
 mod log_socket;
-mod pages;
 
 pub(crate) use dial::PodDialer;
-pub(crate) use locate::{kubelet, locate};
+pub(crate) use locate::{kubelet_address, locate};
 
 /// Forwards requests to kubelets, pods and services.
 pub(crate) struct StreamProxy {
@@ -47,7 +47,7 @@ pub(crate) struct TlsConnectors {
     /// For kubelets, with mutual TLS; `None` if this server has no client certificate.
     kubelets: Option<TlsConnector>,
     /// For all other servers. It presents no client certificate, because users choose the peer and could misuse the certificate there.
-    others: TlsConnector,
+    unverified: TlsConnector,
 }
 
 impl TlsConnectors {
@@ -64,7 +64,7 @@ impl TlsConnectors {
         let others = kontiki_pki::tls::client_without_verification(&alpn)?;
         Ok(TlsConnectors {
             kubelets: kubelets.map(connector),
-            others: connector(others),
+            unverified: connector(others),
         })
     }
 }
@@ -116,7 +116,7 @@ impl StreamProxy {
         let io = dial::dial(self, upstream).await?;
         let (sender, connection) = http1::handshake(TokioIo::new(io))
             .await
-            .map_err(not_forwarded)?;
+            .map_err(forwarding_error)?;
         self.tasks.spawn_transient("stream connection", async move {
             if let Err(e) = connection.with_upgrades().await {
                 tracing::debug!(error = %e, "a forwarded connection ended");
@@ -135,12 +135,12 @@ impl StreamProxy {
         if let (true, Some(query)) = (upstream.forwards_query, req.uri().query()) {
             upstream.path = format!("{}?{query}", upstream.path);
         }
-        let response = answer_from(self, upstream, path, req).await;
+        let response = forward_by_subresource(self, upstream, path, req).await;
         response.unwrap_or_else(|e| respond::api_error(&e))
     }
 }
 
-async fn answer_from(
+async fn forward_by_subresource(
     proxy: &StreamProxy,
     upstream: Upstream,
     path: &ResourcePath,
@@ -149,25 +149,29 @@ async fn answer_from(
     let upgrade = req.headers().contains_key(UPGRADE);
     match path.subresource.as_str() {
         "log" if log_socket::is_websocket(req.headers()) => {
-            log_socket::answer(proxy, upstream, req).await
+            log_socket::serve(proxy, upstream, req).await
         }
         "proxy" if !upgrade => {
-            if let Some(redirect) = pages::redirect_to_trailing_slash(&path.rest, &req) {
+            if let Some(redirect) =
+                link_rewriter::redirect_to_trailing_slash(&path.trailing_path, &req)
+            {
                 return Ok(redirect);
             }
-            let links = pages::LinkRewriter::new(&path.rest, &upstream, &mut req);
-            let answer = forward(proxy, upstream, req).await.map_err(unavailable)?;
-            Ok(links.answer(answer))
+            let links = link_rewriter::LinkRewriter::new(&path.trailing_path, &upstream, &mut req);
+            let upstream_response = forward(proxy, upstream, req)
+                .await
+                .map_err(connect_error_to_503)?;
+            Ok(links.rewrite_response(upstream_response))
         }
         _ => forward(proxy, upstream, req).await,
     }
 }
 
 /// Turns a failure to connect into 503, which clients retry, unlike an internal error.
-fn unavailable(e: ApiError) -> ApiError {
+fn connect_error_to_503(e: ApiError) -> ApiError {
     match &e.0.causes[..] {
         [cause] if e.reason() == Reason::InternalError => {
-            let why = cause.message.trim_start_matches(dial::FAILED);
+            let why = cause.message.trim_start_matches(dial::DIAL_ERROR_PREFIX);
             let why = format!("error trying to reach service: {why}");
             ApiError::new(Reason::ServiceUnavailable, why)
         }
@@ -208,7 +212,7 @@ pub(crate) fn forwarded_headers(headers: &HeaderMap, upgrade: bool) -> HeaderMap
     clippy::needless_pass_by_value,
     reason = "`map_err` passes the error by value"
 )]
-fn not_forwarded(e: hyper::Error) -> ApiError {
+fn forwarding_error(e: hyper::Error) -> ApiError {
     ApiError::internal(format!("error forwarding the request: {e}"))
 }
 
@@ -237,12 +241,12 @@ async fn forward(
     if let Ok(host) = HeaderValue::from_str(&upstream.authority()) {
         out.headers_mut().insert(HOST, host);
     }
-    let answer = sender.send_request(out).await.map_err(not_forwarded)?;
+    let upstream_response = sender.send_request(out).await.map_err(forwarding_error)?;
     Ok(relay_response(
         &proxy.tasks,
         client,
         head.extensions,
-        answer,
+        upstream_response,
     ))
 }
 
@@ -250,26 +254,29 @@ async fn forward(
 /// the request's audit record and is kept until the copying ends.
 pub(crate) fn relay_response(
     tasks: &Tasks,
-    client: Option<OnUpgrade>,
+    client_upgrade: Option<OnUpgrade>,
     extensions: Extensions,
-    mut answer: Response<Incoming>,
+    mut upstream_response: Response<Incoming>,
 ) -> Response<Body> {
-    if let (StatusCode::SWITCHING_PROTOCOLS, Some(client)) = (answer.status(), client) {
-        let backend = hyper::upgrade::on(&mut answer);
+    if let (StatusCode::SWITCHING_PROTOCOLS, Some(client_upgrade)) =
+        (upstream_response.status(), client_upgrade)
+    {
+        let backend = hyper::upgrade::on(&mut upstream_response);
         tasks.spawn_transient("upgraded stream", async move {
             let _extensions = extensions;
-            let (Ok(client), Ok(backend)) = tokio::join!(client, backend) else {
+            let (Ok(client_upgrade), Ok(backend)) = tokio::join!(client_upgrade, backend) else {
                 return;
             };
-            let (mut client, mut backend) = (TokioIo::new(client), TokioIo::new(backend));
-            if let Err(e) = tokio::io::copy_bidirectional(&mut client, &mut backend).await {
+            let (mut client_upgrade, mut backend) =
+                (TokioIo::new(client_upgrade), TokioIo::new(backend));
+            if let Err(e) = tokio::io::copy_bidirectional(&mut client_upgrade, &mut backend).await {
                 tracing::debug!(error = %e, "an upgraded stream ended");
             }
         });
-        let (head, _) = answer.into_parts();
+        let (head, _) = upstream_response.into_parts();
         return Response::from_parts(head, Body::empty());
     }
-    let (mut head, body) = answer.into_parts();
+    let (mut head, body) = upstream_response.into_parts();
     for h in HOP_BY_HOP {
         head.headers.remove(HeaderName::from_static(h));
     }

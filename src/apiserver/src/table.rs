@@ -29,7 +29,7 @@ pub(crate) fn table(
     let rows = objects.into_iter().map(|o| row(strategy, o, accepted, now));
     let table = json!({
         "kind": "Table",
-        "apiVersion": format!("meta.k8s.io/{}", accepted.version),
+        "apiVersion": format!("meta.k8s.io/{}", accepted.meta_version),
         "metadata": meta,
         "columnDefinitions": if with_columns { columns(strategy) } else { Value::Null },
     });
@@ -54,7 +54,7 @@ fn row(
     if !conditions.is_empty() {
         row["conditions"] = conditions.into();
     }
-    match accepted.include {
+    match accepted.include_object {
         IncludeObject::None => row["object"] = Value::Null,
         IncludeObject::Metadata => row["object"] = partial_metadata(strategy, object, accepted),
         IncludeObject::Object => row["object"] = object,
@@ -71,10 +71,10 @@ fn partial_metadata(
     let meta = object.get_mut("metadata");
     let mut meta = meta.map_or_else(|| Value::Object(Map::new()), Value::take);
     // Upstream adds these annotations only when it encodes a whole object, so its `PartialObjectMetadata` lacks them.
-    for annotation in strategy.encoded_annotations() {
+    for annotation in strategy.annotations_not_in_partial_metadata() {
         remove_annotation(&mut meta, annotation);
     }
-    let partial = json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{}", accepted.version)});
+    let partial = json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{}", accepted.meta_version)});
     with_field(partial, "metadata", meta)
 }
 
@@ -99,7 +99,9 @@ pub(crate) fn transformed(
 ) -> Value {
     match accepted.transform {
         Transform::None => value,
-        Transform::Partial | Transform::PartialList => partial_metadata(strategy, value, accepted),
+        Transform::PartialMetadata | Transform::PartialMetadataList => {
+            partial_metadata(strategy, value, accepted)
+        }
         Transform::Table => {
             let revision = object::text(&value, &["metadata", "resourceVersion"]);
             let meta = if revision.is_empty() {
@@ -122,7 +124,7 @@ pub(crate) fn transformed_list(
 ) -> Value {
     match accepted.transform {
         Transform::Table => table(&*kind.strategy, objects, meta, accepted, now, true),
-        Transform::Partial | Transform::PartialList => {
+        Transform::PartialMetadata | Transform::PartialMetadataList => {
             let items: Vec<Value> = objects
                 .map(|o| partial_metadata(&*kind.strategy, o, accepted))
                 .collect();
@@ -132,14 +134,14 @@ pub(crate) fn transformed_list(
             } else {
                 Value::Array(items)
             };
-            let list = json!({"kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{}", accepted.version), "metadata": meta});
+            let list = json!({"kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{}", accepted.meta_version), "metadata": meta});
             with_field(list, "items", items)
         }
         Transform::None => {
             let items: Vec<Value> = objects
                 .map(|mut o| {
                     // Only the list items of built-in kinds omit `apiVersion` and `kind`.
-                    if let (None, Some(m)) = (kind.custom(), o.as_object_mut()) {
+                    if let (None, Some(m)) = (kind.custom_resource(), o.as_object_mut()) {
                         m.remove("apiVersion");
                         m.remove("kind");
                     }

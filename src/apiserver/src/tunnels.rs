@@ -15,7 +15,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
-use kontiki_base::{Clock, Tasks, chain};
+use kontiki_base::{Clock, Tasks, error_chain};
 use kontiki_tunnel::{DialError, Dialer, PROTOCOL, Stream};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -30,7 +30,7 @@ const TUNNELS_PER_NODE_MAX: usize = 4;
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The prefix of the user names of nodes.
 const NODE_PREFIX: &str = "system:node:";
-const NODES: &str = "system:nodes";
+const NODES_GROUP: &str = "system:nodes";
 
 /// The tunnels by node name. Clones share them.
 #[derive(Clone, Default)]
@@ -101,7 +101,7 @@ impl Tunnels {
         mut req: Request<Incoming>,
         tasks: &Tasks,
     ) -> Response<Body> {
-        let node = match node_of(user) {
+        let node = match node_name_of(user) {
             Ok(node) => node.to_owned(),
             Err(e) => return respond::api_error(&e),
         };
@@ -122,7 +122,11 @@ impl Tunnels {
                             .await;
                     }
                     Err(e) => {
-                        tracing::debug!(node, error = chain(&e), "a tunnel could not be opened");
+                        tracing::debug!(
+                            node,
+                            error = error_chain(&e),
+                            "a tunnel could not be opened"
+                        );
                     }
                 }
             };
@@ -131,12 +135,12 @@ impl Tunnels {
                 () = run => {}
             }
         });
-        let mut answer = Response::new(Body::empty());
-        *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-        let headers = answer.headers_mut();
+        let mut response = Response::new(Body::empty());
+        *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+        let headers = response.headers_mut();
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
-        answer
+        response
     }
 
     /// Registers the tunnel of a node until it is closed.
@@ -151,7 +155,11 @@ impl Tunnels {
         let (dialer, connection) = match Dialer::start(io, &tasks).await {
             Ok(started) => started,
             Err(e) => {
-                tracing::debug!(node, error = chain(&e), "a tunnel could not be opened");
+                tracing::debug!(
+                    node,
+                    error = error_chain(&e),
+                    "a tunnel could not be opened"
+                );
                 return;
             }
         };
@@ -175,7 +183,7 @@ impl Tunnels {
 }
 
 /// Completes when a certificate has expired, and never for a client without a certificate.
-pub(crate) async fn expiry(not_after: Option<Timestamp>, clock: Arc<dyn Clock>) {
+pub(crate) async fn wait_for_expiry(not_after: Option<Timestamp>, clock: Arc<dyn Clock>) {
     let Some(not_after) = not_after else {
         return std::future::pending().await;
     };
@@ -185,12 +193,13 @@ pub(crate) async fn expiry(not_after: Option<Timestamp>, clock: Arc<dyn Clock>) 
 }
 
 /// Returns the name of the node that a user authenticates as.
-fn node_of(user: &UserInfo) -> Result<&str, ApiError> {
+fn node_name_of(user: &UserInfo) -> Result<&str, ApiError> {
     let name = user.name.strip_prefix(NODE_PREFIX);
-    name.filter(|_| user.is_in(NODES)).ok_or_else(|| {
-        let why = format!("{:?} is not a node: only nodes may open tunnels", user.name);
-        ApiError::new(Reason::Forbidden, why)
-    })
+    name.filter(|_| user.is_in_group(NODES_GROUP))
+        .ok_or_else(|| {
+            let why = format!("{:?} is not a node: only nodes may open tunnels", user.name);
+            ApiError::new(Reason::Forbidden, why)
+        })
 }
 
 #[cfg(test)]
@@ -204,8 +213,11 @@ mod tests {
             groups: vec![group.into()],
             ..UserInfo::default()
         };
-        let node_name = |u: &UserInfo| node_of(u).map(str::to_owned).map_err(|e| e.code());
-        assert_eq!(node_name(&user("system:node:n1", NODES)), Ok("n1".into()));
+        let node_name = |u: &UserInfo| node_name_of(u).map(str::to_owned).map_err(|e| e.code());
+        assert_eq!(
+            node_name(&user("system:node:n1", NODES_GROUP)),
+            Ok("n1".into())
+        );
         assert_eq!(
             node_name(&user("system:node:n1", "system:authenticated")),
             Err(403)
@@ -220,7 +232,7 @@ mod tests {
     async fn a_tunnel_is_closed_when_its_certificate_expires() {
         let clock = kontiki_base::FakeClock::at(Timestamp::UNIX_EPOCH);
         let not_after = Timestamp::UNIX_EPOCH + Duration::from_millis(5);
-        let expired = expiry(Some(not_after), Arc::new(clock.clone()));
+        let expired = wait_for_expiry(Some(not_after), Arc::new(clock.clone()));
         let (tunnels, tasks) = (Tunnels::default(), Tasks::default());
         let (at_master, at_node) = tokio::io::duplex(4096);
         let pod = tokio::net::TcpListener::bind("127.0.0.1:0")

@@ -21,7 +21,7 @@ pub(crate) struct WatchEncoder {
     accepted: AcceptedMediaType,
     clock: Arc<dyn kontiki_base::Clock>,
     /// Only the first event of a watch of tables has the columns.
-    first: bool,
+    is_first_event: bool,
 }
 
 impl WatchEncoder {
@@ -34,7 +34,7 @@ impl WatchEncoder {
             kind,
             accepted,
             clock,
-            first: true,
+            is_first_event: true,
         }
     }
 
@@ -51,7 +51,7 @@ impl WatchEncoder {
                     && !self.kind.is_converted_when_served();
                 let mut encode = || {
                     let v = self.kind.decode_served(&delivery.object());
-                    self.event(delivery.kind.as_str(), v)
+                    self.encode_event(delivery.kind.as_str(), v)
                 };
                 if is_shared {
                     delivery.protobuf_frame(encode)
@@ -70,20 +70,20 @@ impl WatchEncoder {
                 }
                 let r = self.kind.resource;
                 let v = json!({"kind": r.kind, "apiVersion": r.api_version(), "metadata": meta});
-                self.event("BOOKMARK", v)
+                self.encode_event("BOOKMARK", v)
             }
         }
     }
 
-    fn event(&mut self, kind: &str, object: Value) -> Bytes {
-        let with_columns = std::mem::take(&mut self.first);
+    fn encode_event(&mut self, event_type: &str, object: Value) -> Bytes {
+        let with_columns = std::mem::take(&mut self.is_first_event);
         let object = match self.accepted.transform {
             Transform::Table => {
                 let revision = object
                     .pointer("/metadata/resourceVersion")
                     .cloned()
                     .unwrap_or_default();
-                let bookmark = kind == "BOOKMARK";
+                let bookmark = event_type == "BOOKMARK";
                 let rows = if bookmark { vec![] } else { vec![object] };
                 table::table(
                     &*self.kind.strategy,
@@ -102,12 +102,12 @@ impl WatchEncoder {
             ),
         };
         if self.accepted.format == Format::Protobuf {
-            return match schemas::protobuf(&object) {
-                Ok(b) => kontiki_schema::protobuf::watch_frame(kind, &b).into(),
+            return match schemas::encode_protobuf(&object) {
+                Ok(b) => kontiki_schema::protobuf::watch_frame(event_type, &b).into(),
                 Err(e) => error_event(&e, Format::Protobuf),
             };
         }
-        format!("{{\"type\":\"{kind}\",\"object\":{object}}}\n").into()
+        format!("{{\"type\":\"{event_type}\",\"object\":{object}}}\n").into()
     }
 }
 
@@ -115,7 +115,7 @@ impl WatchEncoder {
 pub(crate) fn error_event(e: &ApiError, format: Format) -> Bytes {
     let status = e.0.to_value();
     if format == Format::Protobuf {
-        let status = schemas::protobuf(&status).expect("a Status has a protobuf encoding");
+        let status = schemas::encode_protobuf(&status).expect("a Status has a protobuf encoding");
         return kontiki_schema::protobuf::watch_frame("ERROR", &status).into();
     }
     format!("{{\"type\":\"ERROR\",\"object\":{status}}}\n").into()

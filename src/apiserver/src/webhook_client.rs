@@ -32,17 +32,17 @@ mod error_text;
 /// The maximum number of concurrent requests and connections to one webhook; further requests wait within their timeout.
 const CALLS_MAX: usize = 100;
 /// The maximum number of idle connections to one webhook.
-const IDLE_MAX: usize = 8;
+const IDLE_CONNECTIONS_MAX: usize = 8;
 /// Idle connections are not reused after this time, because the peer may have died without closing them.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 /// The port of HTTPS.
-const HTTPS: u16 = 443;
+const HTTPS_PORT: u16 = 443;
 
 /// The dialer and task group that all webhooks share.
 #[derive(Clone)]
 pub(crate) struct WebhookClient {
     /// Connects to pods behind Services.
-    pub(crate) pods: Arc<dyn EndpointDialer>,
+    pub(crate) dialer: Arc<dyn EndpointDialer>,
     /// Runs the connections.
     pub(crate) tasks: Tasks,
     pub(crate) metrics: WebhookMetrics,
@@ -59,8 +59,8 @@ pub(crate) struct Endpoint {
     ca_bundle: Vec<u8>,
     /// The TLS configuration, built for the first connection.
     tls: OnceLock<Result<Tls, String>>,
-    idle: Mutex<Vec<IdleConnection>>,
-    calls: Semaphore,
+    idle_connections: Mutex<Vec<IdleConnection>>,
+    call_permits: Semaphore,
 }
 
 #[derive(Debug)]
@@ -111,7 +111,7 @@ pub(crate) enum PostError {
 }
 
 /// A request to a webhook.
-pub(crate) struct Post {
+pub(crate) struct WebhookPost {
     /// The JSON body.
     pub(crate) body: Bytes,
     pub(crate) timeout: Duration,
@@ -127,7 +127,7 @@ pub(crate) enum ReviewVersion {
 }
 
 /// A complete HTTP response.
-struct Answer {
+struct BufferedResponse {
     status: StatusCode,
     is_text: bool,
     body: Bytes,
@@ -162,7 +162,7 @@ impl Endpoint {
         let (address, authority, path) = match (config.get("service"), text(config, &["url"])) {
             (Some(service), _) if !service.is_null() => {
                 let (namespace, name) = (text(service, &["namespace"]), text(service, &["name"]));
-                let port = int(service, &["port"]).unwrap_or(i64::from(HTTPS));
+                let port = int(service, &["port"]).unwrap_or(i64::from(HTTPS_PORT));
                 let address = Address::Service {
                     namespace: namespace.to_owned(),
                     name: name.to_owned(),
@@ -179,7 +179,7 @@ impl Endpoint {
                             .unwrap_or_default()
                             .trim_matches(['[', ']'])
                             .to_owned(),
-                        port: uri.port_u16().unwrap_or(HTTPS),
+                        port: uri.port_u16().unwrap_or(HTTPS_PORT),
                     };
                     let authority = uri.authority().map_or("", |a| a.as_str()).to_owned();
                     (address, authority, uri.path().to_owned())
@@ -200,8 +200,8 @@ impl Endpoint {
             path: format!("/{}", path.trim_matches('/')),
             ca_bundle: ca_bundle.unwrap_or_default(),
             tls: OnceLock::new(),
-            idle: Mutex::default(),
-            calls: Semaphore::new(CALLS_MAX),
+            idle_connections: Mutex::default(),
+            call_permits: Semaphore::new(CALLS_MAX),
         }
     }
 
@@ -213,30 +213,30 @@ impl Endpoint {
         &self,
         client: &WebhookClient,
         objects: &dyn ObjectReader,
-        post: &Post,
+        post: &WebhookPost,
     ) -> Result<Bytes, PostError> {
         let tls = self.tls().map_err(PostError::NotUsable)?;
         // The webhook gets the timeout of the request.
         let seconds = post.timeout.as_secs() + u64::from(post.timeout.subsec_nanos() > 0);
         let target = format!("{}?timeout={seconds}s", self.path);
         let exchange = self.exchange(client, objects, &tls, &target, post);
-        let answer = match tokio::time::timeout(post.timeout, exchange).await {
-            Ok(answer) => answer,
+        let response = match tokio::time::timeout(post.timeout, exchange).await {
+            Ok(response) => response,
             Err(_) => {
                 // The server may be dead, so its idle connections are dropped, too.
-                self.idle.lock().clear();
+                self.idle_connections.lock().clear();
                 Err("context deadline exceeded".to_owned())
             }
         };
-        let answer = answer.map_err(|why| {
+        let response = response.map_err(|why| {
             PostError::Failed(format!(
                 "Post \"https://{}{target}\": {why}",
                 self.authority
             ))
         })?;
-        match error_text::status_error(answer.status, answer.is_text, &answer.body) {
+        match error_text::status_error(response.status, response.is_text, &response.body) {
             Some(why) => Err(PostError::Failed(why)),
-            None => Ok(answer.body),
+            None => Ok(response.body),
         }
     }
 
@@ -247,23 +247,23 @@ impl Endpoint {
         objects: &dyn ObjectReader,
         tls: &Tls,
         target: &str,
-        post: &Post,
-    ) -> Result<Answer, String> {
+        post: &WebhookPost,
+    ) -> Result<BufferedResponse, String> {
         let _permit = self
-            .calls
+            .call_permits
             .acquire()
             .await
             .expect("the semaphore is never closed");
         while let Some(mut connection) = self.idle_connection() {
             // The webhook may have closed the connection meanwhile; then a new one is tried. A webhook has to be idempotent anyway.
             if let Ok(response) = connection.send(self.request(target, &post.body)?).await {
-                return self.read(connection, response, post).await;
+                return self.read_response(connection, response, post).await;
             }
         }
         let mut connection = self.connect(client, objects, tls).await?;
         let response = connection.send(self.request(target, &post.body)?).await;
         let response = response.map_err(|e| error_text::exchange_error(&e))?;
-        self.read(connection, response, post).await
+        self.read_response(connection, response, post).await
     }
 
     fn request(&self, target: &str, body: &Bytes) -> Result<Request<Full<Bytes>>, String> {
@@ -276,12 +276,12 @@ impl Endpoint {
             .map_err(|e| e.to_string())
     }
 
-    async fn read(
+    async fn read_response(
         &self,
         connection: Connection,
         response: Response<Incoming>,
-        post: &Post,
-    ) -> Result<Answer, String> {
+        post: &WebhookPost,
+    ) -> Result<BufferedResponse, String> {
         let (head, body) = response.into_parts();
         let content_type = head.headers.get(CONTENT_TYPE);
         let is_text = content_type.is_none_or(|t| t.as_bytes().starts_with(b"text/"));
@@ -296,12 +296,12 @@ impl Endpoint {
                 format!("unexpected error when reading response body: {e}")
             }
         })?;
-        let mut idle = self.idle.lock();
-        if idle.len() < IDLE_MAX && !connection.is_closed() {
+        let mut idle = self.idle_connections.lock();
+        if idle.len() < IDLE_CONNECTIONS_MAX && !connection.is_closed() {
             let since = Instant::now();
             idle.push(IdleConnection { connection, since });
         }
-        Ok(Answer {
+        Ok(BufferedResponse {
             status: head.status,
             is_text,
             body: body.to_bytes(),
@@ -310,7 +310,7 @@ impl Endpoint {
 
     /// The idle connection that was used last, as it is the most likely to be open.
     fn idle_connection(&self) -> Option<Connection> {
-        let mut idle = self.idle.lock();
+        let mut idle = self.idle_connections.lock();
         idle.retain(|c| !c.connection.is_closed() && c.since.elapsed() < IDLE_TIME_MAX);
         idle.pop().map(|c| c.connection)
     }
@@ -326,7 +326,7 @@ impl Endpoint {
             };
             let ca = String::from_utf8_lossy(&self.ca_bundle);
             let config = crate::tls::client(&ca, alpn).map_err(|e| {
-                let why = kontiki_base::chain(&e);
+                let why = kontiki_base::error_chain(&e);
                 format!("could not get REST client: unable to load root certificates: {why}")
             })?;
             Ok(Tls(TlsConnector::from(Arc::new(config))))
@@ -353,7 +353,7 @@ impl Endpoint {
                 port,
             } => {
                 let endpoint = service_endpoints::resolve(objects, (namespace, name), *port)?;
-                let stream = client.pods.dial(&endpoint).await;
+                let stream = client.dialer.dial(&endpoint).await;
                 let stream = stream.map_err(|e| {
                     let (host, port) = (&endpoint.host, endpoint.port);
                     format!("dial tcp {host}:{port}: {e}")
@@ -368,14 +368,14 @@ impl Endpoint {
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
         let (io, failed) = (TokioIo::new(stream), |e| error_text::exchange_error(&e));
         Ok(if is_http2 {
-            let (sender, connection) = http2::handshake(client.connections(), io)
+            let (sender, connection) = http2::handshake(client.connection_executor(), io)
                 .await
                 .map_err(failed)?;
-            client.run(connection);
+            client.spawn_connection(connection);
             Connection::Http2(sender)
         } else {
             let (sender, connection) = http1::handshake(io).await.map_err(failed)?;
-            client.run(connection);
+            client.spawn_connection(connection);
             Connection::Http1(sender)
         })
     }
@@ -388,16 +388,19 @@ fn is_loopback(host: &str) -> bool {
 
 impl WebhookClient {
     /// Runs a connection until it is closed or the server stops.
-    fn run(&self, connection: impl Future<Output = hyper::Result<()>> + Send + 'static) {
-        self.connections().execute(async move {
+    fn spawn_connection(
+        &self,
+        connection: impl Future<Output = hyper::Result<()>> + Send + 'static,
+    ) {
+        self.connection_executor().execute(async move {
             if let Err(e) = connection.await {
-                let error = kontiki_base::chain(&e);
+                let error = kontiki_base::error_chain(&e);
                 tracing::debug!(error, "a connection to a webhook ended");
             }
         });
     }
 
-    fn connections(&self) -> ConnectionTasks {
+    fn connection_executor(&self) -> ConnectionTasks {
         ConnectionTasks {
             name: "webhook connection",
             tasks: self.tasks.clone(),

@@ -24,8 +24,8 @@ mod definitions;
 mod encryption;
 #[path = "serve/extensions.rs"]
 mod extensions;
-#[path = "serve/fairness.rs"]
-mod fairness;
+#[path = "serve/flowcontrol.rs"]
+mod flowcontrol;
 #[path = "serve/issuers.rs"]
 mod issuers;
 #[path = "serve/join.rs"]
@@ -62,12 +62,12 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use kontiki_api::catalogue::known;
-use kontiki_apiserver::endpoints::Endpoints;
+use kontiki_apiserver::custom_endpoints::Endpoints;
 use kontiki_apiserver::{
-    AdmissionConfiguration, ApiServer, Config, KubeletAccess, Running, TokenIssuer,
+    AdmissionConfiguration, ApiServer, Config, KubeletAccess, RunningApiServer, TokenIssuer,
 };
 use kontiki_base::{Metrics, Tasks};
-use kontiki_pki::ca::FRONT_PROXY;
+use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_pki::{Ca, Identity, Pki, Profile};
 use kontiki_raft::Store;
@@ -82,7 +82,7 @@ use tokio_rustls::TlsConnector;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 struct Cluster {
-    running: Running,
+    server: RunningApiServer,
     metrics: Metrics,
     tasks: Tasks,
     store: Arc<dyn Store>,
@@ -90,28 +90,31 @@ struct Cluster {
     _dir: tempfile::TempDir,
 }
 
-struct Answer {
+struct TestResponse {
     status: u16,
     headers: http::HeaderMap,
     body: Bytes,
 }
 
-impl Answer {
+impl TestResponse {
     fn json(&self) -> Value {
         serde_json::from_slice(&self.body)
             .unwrap_or_else(|e| panic!("{e}: {}", String::from_utf8_lossy(&self.body)))
     }
 }
 
-async fn start() -> Cluster {
-    start_on(Arc::new(kontiki_raft::memory())).await
+async fn start_apiserver() -> Cluster {
+    start_on_store(Arc::new(kontiki_raft::memory())).await
 }
 
-async fn start_on(store: Arc<dyn Store>) -> Cluster {
-    start_with(store, None).await
+async fn start_on_store(store: Arc<dyn Store>) -> Cluster {
+    start_with_endpoints(store, None).await
 }
 
-async fn start_with(store: Arc<dyn Store>, endpoints: Option<Arc<dyn Endpoints>>) -> Cluster {
+async fn start_with_endpoints(
+    store: Arc<dyn Store>,
+    endpoints: Option<Arc<dyn Endpoints>>,
+) -> Cluster {
     start_configured(store, |config| config.endpoints = endpoints).await
 }
 
@@ -128,12 +131,14 @@ async fn start_configured(store: Arc<dyn Store>, change: impl FnOnce(&mut Config
         .ca()
         .issue(&Profile::client("kube-apiserver-kubelet-client", ""))
         .expect("a certificate");
-    let front_proxy = pki.ca().issue(&Profile::client(FRONT_PROXY, ""));
+    let front_proxy = pki
+        .ca()
+        .issue(&Profile::client(FRONT_PROXY_COMMON_NAME, ""));
     let front_proxy = front_proxy.expect("a certificate");
     let mut config = Config {
         listen: vec!["127.0.0.1:0".parse().expect("an address")],
         advertise: localhost,
-        serving: ReloadableCertificate::new(&serving).expect("it is usable"),
+        serving_certificate: ReloadableCertificate::new(&serving).expect("it is usable"),
         client_ca_pem: pki.ca().cert_pem().to_owned(),
         service_account_key_pem: pki.service_account_key_pem().to_owned(),
         service_account_keys: None,
@@ -143,7 +148,7 @@ async fn start_configured(store: Arc<dyn Store>, change: impl FnOnce(&mut Config
             certificate: ReloadableCertificate::new(&kubelet_client).expect("it is usable"),
             ca_pem: pki.ca().cert_pem().to_owned(),
         }),
-        front_proxy: ReloadableCertificate::new(&front_proxy).expect("it is usable"),
+        front_proxy_certificate: ReloadableCertificate::new(&front_proxy).expect("it is usable"),
         tunnels_only: false,
         service_cidr: "10.96.0.0/16".parse().expect("a range"),
         node_ports: (30000, 32767),
@@ -160,7 +165,7 @@ async fn start_configured(store: Arc<dyn Store>, change: impl FnOnce(&mut Config
         .await
         .expect("it gets ready");
     Cluster {
-        running,
+        server: running,
         metrics,
         tasks,
         store,
@@ -170,13 +175,13 @@ async fn start_configured(store: Arc<dyn Store>, change: impl FnOnce(&mut Config
 }
 
 impl Cluster {
-    fn admin(&self) -> Identity {
+    fn admin_identity(&self) -> Identity {
         let profile = Profile::client("kubernetes-admin", "system:masters");
         self.pki.ca().issue(&profile).expect("a certificate")
     }
 
-    async fn tcp(&self) -> TcpStream {
-        TcpStream::connect(self.running.local_addresses[0])
+    async fn connect_tcp(&self) -> TcpStream {
+        TcpStream::connect(self.server.local_addresses[0])
             .await
             .expect("connected")
     }
@@ -189,7 +194,7 @@ impl Cluster {
             .expect("a configuration");
         let name = ServerName::try_from("127.0.0.1").expect("a name");
         let tls = TlsConnector::from(Arc::new(config))
-            .connect(name, self.tcp().await)
+            .connect(name, self.connect_tcp().await)
             .await
             .expect("TLS");
         let (sender, conn) = hyper::client::conn::http1::handshake(TokioIo::new(tls))
@@ -207,18 +212,19 @@ impl Cluster {
         method: Method,
         path: &str,
         body: impl Into<Bytes>,
-    ) -> Answer {
-        self.send_as(identity, None, method, path, body).await
+    ) -> TestResponse {
+        self.send_with_token(identity, None, method, path, body)
+            .await
     }
 
-    async fn send_as(
+    async fn send_with_token(
         &self,
         identity: Option<&Identity>,
         token: Option<&str>,
         method: Method,
         path: &str,
         body: impl Into<Bytes>,
-    ) -> Answer {
+    ) -> TestResponse {
         let content_type = match method {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
@@ -234,23 +240,24 @@ impl Cluster {
         }
         let request = request.body(Full::new(body.into())).expect("a request");
         let mut sender = self.connect(identity).await;
-        let answer = sender.send_request(request).await.expect("an answer");
-        let (head, body) = answer.into_parts();
+        let response = sender.send_request(request).await.expect("an answer");
+        let (head, body) = response.into_parts();
         let body = body.collect().await.expect("a body").to_bytes();
-        Answer {
+        TestResponse {
             status: head.status.as_u16(),
             headers: head.headers,
             body,
         }
     }
 
-    async fn request(&self, method: Method, path: &str, body: Value) -> Answer {
+    async fn send_as_admin(&self, method: Method, path: &str, body: Value) -> TestResponse {
         let body = if body.is_null() {
             String::new()
         } else {
             body.to_string()
         };
-        self.send(Some(&self.admin()), method, path, body).await
+        self.send(Some(&self.admin_identity()), method, path, body)
+            .await
     }
 }
 
@@ -262,44 +269,58 @@ fn configmap(name: &str) -> Value {
 
 #[tokio::test]
 async fn watches_see_each_write_of_an_object() {
-    let c = start().await;
-    let list = c.request(Method::GET, CONFIGMAPS, Value::Null).await;
+    let c = start_apiserver().await;
+    let list = c.send_as_admin(Method::GET, CONFIGMAPS, Value::Null).await;
     let revision = list.json()["metadata"]["resourceVersion"].clone();
     let revision = revision.as_str().expect("a revision");
 
-    let created = c.request(Method::POST, CONFIGMAPS, configmap("a")).await;
+    let created = c
+        .send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
+        .await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     let a = created.json();
     assert_eq!(a["metadata"]["managedFields"][0]["manager"], "test");
     let path = format!("{CONFIGMAPS}/a");
-    assert_eq!(c.request(Method::GET, &path, Value::Null).await.json(), a);
     assert_eq!(
-        c.request(Method::POST, CONFIGMAPS, configmap("a"))
+        c.send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .json(),
+        a
+    );
+    assert_eq!(
+        c.send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
             .await
             .status,
         409
     );
 
-    let same = c.request(Method::PUT, &path, a.clone()).await;
+    let same = c.send_as_admin(Method::PUT, &path, a.clone()).await;
     assert_eq!(
         same.json(),
         a,
         "an update that changes nothing writes nothing"
     );
     let patched = c
-        .request(Method::PATCH, &path, json!({"data": {"y": "2"}}))
+        .send_as_admin(Method::PATCH, &path, json!({"data": {"y": "2"}}))
         .await;
     assert_eq!(patched.json()["data"], json!({"x": "1", "y": "2"}));
-    let stale = c.request(Method::PUT, &path, a).await;
+    let stale = c.send_as_admin(Method::PUT, &path, a).await;
     assert_eq!(stale.json()["reason"], "Conflict");
     assert_eq!(
-        c.request(Method::DELETE, &path, Value::Null).await.json()["status"],
+        c.send_as_admin(Method::DELETE, &path, Value::Null)
+            .await
+            .json()["status"],
         "Success"
     );
-    assert_eq!(c.request(Method::GET, &path, Value::Null).await.status, 404);
+    assert_eq!(
+        c.send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .status,
+        404
+    );
 
     let watch = format!("{CONFIGMAPS}?watch=1&timeoutSeconds=1&resourceVersion={revision}");
-    let observed = c.request(Method::GET, &watch, Value::Null).await;
+    let observed = c.send_as_admin(Method::GET, &watch, Value::Null).await;
     let events: Vec<Value> = observed
         .body
         .split(|b| *b == b'\n')
@@ -310,7 +331,9 @@ async fn watches_see_each_write_of_an_object() {
     assert_eq!(types, ["ADDED", "MODIFIED", "DELETED"]);
     let expired = format!("{CONFIGMAPS}?watch=1&resourceVersion=1&resourceVersionMatch=Exact");
     assert_eq!(
-        c.request(Method::GET, &expired, Value::Null).await.status,
+        c.send_as_admin(Method::GET, &expired, Value::Null)
+            .await
+            .status,
         422
     );
     c.tasks.stop().await;
@@ -318,8 +341,9 @@ async fn watches_see_each_write_of_an_object() {
 
 #[tokio::test]
 async fn warnings_and_errors_are_bounded() {
-    let c = start().await;
-    c.request(Method::POST, CONFIGMAPS, configmap("a")).await;
+    let c = start_apiserver().await;
+    c.send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
+        .await;
     let mut operation = json!({"op": "add", "path": "/data/y", "value": "1"});
     let unknown = |i: usize| (format!("unknown{i}"), json!(1));
     let fields = operation.as_object_mut().expect("an object");
@@ -329,17 +353,17 @@ async fn warnings_and_errors_are_bounded() {
         .header("content-type", "application/json-patch+json")
         .body(Full::new(json!([operation]).to_string().into()))
         .expect("a request");
-    let mut sender = c.connect(Some(&c.admin())).await;
-    let answer = tokio::time::timeout(DEADLINE, sender.send_request(request)).await;
-    let answer = answer.expect("in time").expect("an answer");
-    let warnings = answer.headers().get_all("warning").iter();
+    let mut sender = c.connect(Some(&c.admin_identity())).await;
+    let response = tokio::time::timeout(DEADLINE, sender.send_request(request)).await;
+    let response = response.expect("in time").expect("an answer");
+    let warnings = response.headers().get_all("warning").iter();
     let bytes: usize = warnings.map(http::HeaderValue::len).sum();
     assert!(bytes < 16 << 10, "{bytes}");
 
     let mut invalid = configmap("b");
     let labels = (0..50_000).map(|i| (format!("/{i}"), json!("")));
     invalid["metadata"]["labels"] = Value::Object(labels.collect());
-    let refused = c.request(Method::POST, CONFIGMAPS, invalid);
+    let refused = c.send_as_admin(Method::POST, CONFIGMAPS, invalid);
     let refused = tokio::time::timeout(DEADLINE, refused).await;
     let refused = refused.expect("in time");
     assert_eq!(refused.status, 422);
@@ -349,19 +373,19 @@ async fn warnings_and_errors_are_bounded() {
 
 #[tokio::test]
 async fn subresources_are_validated() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let path = "/api/v1/namespaces/default";
-    let mut namespace = c.request(Method::GET, path, Value::Null).await.json();
+    let mut namespace = c.send_as_admin(Method::GET, path, Value::Null).await.json();
     namespace["spec"]["finalizers"] = json!(["??bad"]);
     let finalize = format!("{path}/finalize");
-    let finalized = c.request(Method::PUT, &finalize, namespace).await;
+    let finalized = c.send_as_admin(Method::PUT, &finalize, namespace).await;
     assert_eq!(finalized.status, 422);
 
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let deployment = json!({"metadata": {"name": "d"},
         "spec": {"selector": {"matchLabels": {"a": "b"}}, "template": template}});
-    let created = c.request(Method::POST, deployments, deployment).await;
+    let created = c.send_as_admin(Method::POST, deployments, deployment).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     let path = format!("{deployments}/d/scale");
     for (name, namespace, want) in [
@@ -371,7 +395,7 @@ async fn subresources_are_validated() {
     ] {
         let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale",
             "metadata": {"name": name, "namespace": namespace}, "spec": {"replicas": 2}});
-        let scaled = c.request(Method::PUT, &path, scale).await;
+        let scaled = c.send_as_admin(Method::PUT, &path, scale).await;
         assert_eq!(scaled.status, want, "{name} {namespace}: {:?}", scaled.body);
     }
     c.tasks.stop().await;
@@ -379,13 +403,14 @@ async fn subresources_are_validated() {
 
 #[tokio::test]
 async fn pages_of_a_list_show_one_snapshot() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let names = ["a", "b", "c", "d", "e"];
     for name in names {
-        c.request(Method::POST, CONFIGMAPS, configmap(name)).await;
+        c.send_as_admin(Method::POST, CONFIGMAPS, configmap(name))
+            .await;
     }
     let page = c
-        .request(Method::GET, &format!("{CONFIGMAPS}?limit=2"), Value::Null)
+        .send_as_admin(Method::GET, &format!("{CONFIGMAPS}?limit=2"), Value::Null)
         .await
         .json();
     assert_eq!(page["metadata"]["remainingItemCount"], 3);
@@ -394,11 +419,11 @@ async fn pages_of_a_list_show_one_snapshot() {
         None,
         "items of a list name no kind"
     );
-    c.request(Method::DELETE, &format!("{CONFIGMAPS}/d"), Value::Null)
+    c.send_as_admin(Method::DELETE, &format!("{CONFIGMAPS}/d"), Value::Null)
         .await;
     let token = page["metadata"]["continue"].as_str().expect("a token");
     let rest = c
-        .request(
+        .send_as_admin(
             Method::GET,
             &format!("{CONFIGMAPS}?continue={token}"),
             Value::Null,
@@ -424,7 +449,7 @@ async fn pages_of_a_list_show_one_snapshot() {
 
 #[tokio::test]
 async fn invalid_credentials_are_refused() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let anonymous = c.send(None, Method::GET, CONFIGMAPS, "").await;
     assert_eq!(
         (anonymous.status, anonymous.json()["reason"].clone()),
@@ -436,9 +461,9 @@ async fn invalid_credentials_are_refused() {
         .issue(&Profile::client("kubernetes-admin", "system:masters"))
         .expect("a certificate");
     // The CA of the certificate is not among the acceptable issuers; the client sends it all the same.
-    let answer = c.send(Some(&identity), Method::GET, CONFIGMAPS, "").await;
-    assert_eq!(answer.status, 401);
-    assert_eq!(answer.json()["message"], "Unauthorized");
+    let response = c.send(Some(&identity), Method::GET, CONFIGMAPS, "").await;
+    assert_eq!(response.status, 401);
+    assert_eq!(response.json()["message"], "Unauthorized");
     let user = c
         .pki
         .ca()
@@ -458,16 +483,16 @@ async fn invalid_credentials_are_refused() {
 
 #[tokio::test]
 async fn invalid_input_is_refused_with_upstreams_messages() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let strict = format!("{CONFIGMAPS}?fieldValidation=Strict");
     let mut unknown = configmap("a");
     unknown["nope"] = 1.into();
-    let e = c.request(Method::POST, &strict, unknown).await.json();
+    let e = c.send_as_admin(Method::POST, &strict, unknown).await.json();
     assert_eq!(
         (e["code"].clone(), e["reason"].clone()),
         (json!(400), json!("BadRequest"))
     );
-    let warned = c.request(Method::POST, CONFIGMAPS, {
+    let warned = c.send_as_admin(Method::POST, CONFIGMAPS, {
         let mut v = configmap("warned");
         v["nope"] = 1.into();
         v
@@ -478,29 +503,33 @@ async fn invalid_input_is_refused_with_upstreams_messages() {
     );
     // The error of a patch does not contain the object.
     let patch = format!("{CONFIGMAPS}/warned?fieldValidation=Strict");
-    let e = c.request(Method::PATCH, &patch, json!({"nope": 1})).await;
+    let e = c
+        .send_as_admin(Method::PATCH, &patch, json!({"nope": 1}))
+        .await;
     let message = e.json()["message"].as_str().unwrap_or_default().to_owned();
     let want = "patch: Invalid value: strict decoding error: unknown field \"nope\"";
     assert!(e.status == 422 && message.ends_with(want), "{message}");
     assert_eq!(
-        c.request(Method::POST, CONFIGMAPS, configmap("Bad_Name"))
+        c.send_as_admin(Method::POST, CONFIGMAPS, configmap("Bad_Name"))
             .await
             .status,
         422
     );
     assert_eq!(
-        c.send(Some(&c.admin()), Method::POST, CONFIGMAPS, "{")
+        c.send(Some(&c.admin_identity()), Method::POST, CONFIGMAPS, "{")
             .await
             .status,
         400
     );
     let mut large = configmap("large");
     large["data"]["x"] = "x".repeat(1_100_000).into();
-    let e = c.request(Method::POST, CONFIGMAPS, large.clone()).await;
+    let e = c
+        .send_as_admin(Method::POST, CONFIGMAPS, large.clone())
+        .await;
     assert_eq!(e.status, 422, "a config map holds 1 MiB");
     let huge = c
         .send(
-            Some(&c.admin()),
+            Some(&c.admin_identity()),
             Method::POST,
             CONFIGMAPS,
             vec![b' '; 3 << 20 | 1],
@@ -508,7 +537,7 @@ async fn invalid_input_is_refused_with_upstreams_messages() {
         .await;
     assert_eq!(huge.json()["reason"], "RequestEntityTooLarge");
     assert_eq!(
-        c.request(
+        c.send_as_admin(
             Method::POST,
             "/api/v1/namespaces/none/configmaps",
             configmap("a")
@@ -518,13 +547,15 @@ async fn invalid_input_is_refused_with_upstreams_messages() {
         404
     );
     assert_eq!(
-        c.request(Method::GET, "/api/v1/nothing", Value::Null)
+        c.send_as_admin(Method::GET, "/api/v1/nothing", Value::Null)
             .await
             .status,
         404
     );
     assert_eq!(
-        c.request(Method::PATCH, CONFIGMAPS, json!({})).await.status,
+        c.send_as_admin(Method::PATCH, CONFIGMAPS, json!({}))
+            .await
+            .status,
         405
     );
     c.tasks.stop().await;
@@ -532,9 +563,9 @@ async fn invalid_input_is_refused_with_upstreams_messages() {
 
 #[tokio::test]
 async fn failed_handshakes_leave_no_connections() {
-    let c = start().await;
+    let c = start_apiserver().await;
     for n in [0, 1, 5, 40] {
-        let mut tcp = c.tcp().await;
+        let mut tcp = c.connect_tcp().await;
         let hello = [0x16, 3, 1, 2, 0]
             .into_iter()
             .chain(std::iter::repeat(1))
@@ -565,10 +596,10 @@ async fn failed_handshakes_leave_no_connections() {
 
 #[tokio::test]
 async fn in_process_watches_see_writes() {
-    let c = start().await;
-    let client = Client::new(c.running.in_process.clone(), "loop");
+    let c = start_apiserver().await;
+    let client = Client::new(c.server.in_process.clone(), "loop");
     let page = c
-        .running
+        .server
         .in_process
         .list(known::configmaps(), ListParams::default())
         .await
@@ -578,7 +609,7 @@ async fn in_process_watches_see_writes() {
         ..WatchParams::default()
     };
     let mut watch = c
-        .running
+        .server
         .in_process
         .watch(known::configmaps(), params)
         .await
@@ -606,21 +637,23 @@ async fn in_process_watches_see_writes() {
 }
 
 #[tokio::test]
-async fn expired_continue_tokens_come_with_a_new_one() {
-    let c = start().await;
+async fn the_error_for_an_expired_continue_token_contains_a_new_token() {
+    let c = start_apiserver().await;
     for name in ["a", "b", "c"] {
-        c.request(Method::POST, CONFIGMAPS, configmap(name)).await;
+        c.send_as_admin(Method::POST, CONFIGMAPS, configmap(name))
+            .await;
     }
     let page = c
-        .request(Method::GET, &format!("{CONFIGMAPS}?limit=1"), Value::Null)
+        .send_as_admin(Method::GET, &format!("{CONFIGMAPS}?limit=1"), Value::Null)
         .await
         .json();
     let token = page["metadata"]["continue"].as_str().expect("a token");
-    c.request(Method::POST, CONFIGMAPS, configmap("d")).await;
+    c.send_as_admin(Method::POST, CONFIGMAPS, configmap("d"))
+        .await;
     let now = c.store.applied_revision();
     c.store.compact(now).await.expect("compacted");
-    let deleted = c
-        .request(
+    let expired = c
+        .send_as_admin(
             Method::GET,
             &format!("{CONFIGMAPS}?continue={token}"),
             Value::Null,
@@ -628,14 +661,14 @@ async fn expired_continue_tokens_come_with_a_new_one() {
         .await
         .json();
     assert_eq!(
-        (deleted["code"].clone(), deleted["reason"].clone()),
+        (expired["code"].clone(), expired["reason"].clone()),
         (json!(410), json!("Expired"))
     );
-    let token = deleted["metadata"]["continue"]
+    let token = expired["metadata"]["continue"]
         .as_str()
         .expect("another token");
     let rest = c
-        .request(
+        .send_as_admin(
             Method::GET,
             &format!("{CONFIGMAPS}?continue={token}"),
             Value::Null,
@@ -653,18 +686,23 @@ async fn expired_continue_tokens_come_with_a_new_one() {
 
 #[tokio::test]
 async fn tokens_are_valid_while_their_service_account_exists() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "bot"}});
-    assert_eq!(c.request(Method::POST, accounts, account).await.status, 201);
+    assert_eq!(
+        c.send_as_admin(Method::POST, accounts, account)
+            .await
+            .status,
+        201
+    );
     let request =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-    let answer = c
-        .request(Method::POST, &format!("{accounts}/bot/token"), request)
+    let response = c
+        .send_as_admin(Method::POST, &format!("{accounts}/bot/token"), request)
         .await
         .json();
-    let token = answer["status"]["token"]
+    let token = response["status"]["token"]
         .as_str()
         .expect("a token")
         .to_owned();
@@ -674,16 +712,16 @@ async fn tokens_are_valid_while_their_service_account_exists() {
             .header("authorization", format!("Bearer {token}"))
             .body(Full::new(Bytes::new()))
             .expect("a request");
-        let answer = c
+        let response = c
             .connect(None)
             .await
             .send_request(request)
             .await
             .expect("an answer");
-        let status = answer.status().as_u16();
+        let status = response.status().as_u16();
         (
             status,
-            answer
+            response
                 .into_body()
                 .collect()
                 .await
@@ -700,7 +738,7 @@ async fn tokens_are_valid_while_their_service_account_exists() {
         if &token[last..=last] == "A" { "B" } else { "A" },
     );
     assert_eq!(request_with(forged).await.0, 401);
-    c.request(Method::DELETE, &format!("{accounts}/bot"), Value::Null)
+    c.send_as_admin(Method::DELETE, &format!("{accounts}/bot"), Value::Null)
         .await;
     assert_eq!(request_with(token).await.0, 401);
     c.tasks.stop().await;
@@ -708,32 +746,46 @@ async fn tokens_are_valid_while_their_service_account_exists() {
 
 #[tokio::test]
 async fn finalizers_delay_the_deletion_of_objects_and_namespaces() {
-    let c = start().await;
-    let mut held = configmap("held");
-    held["metadata"]["finalizers"] = json!(["example.com/f"]);
-    c.request(Method::POST, CONFIGMAPS, held).await;
+    let c = start_apiserver().await;
+    let mut with_finalizer = configmap("held");
+    with_finalizer["metadata"]["finalizers"] = json!(["example.com/f"]);
+    c.send_as_admin(Method::POST, CONFIGMAPS, with_finalizer)
+        .await;
     let path = format!("{CONFIGMAPS}/held");
-    let marked = c.request(Method::DELETE, &path, Value::Null).await.json();
+    let marked = c
+        .send_as_admin(Method::DELETE, &path, Value::Null)
+        .await
+        .json();
     assert!(marked["metadata"]["deletionTimestamp"].is_string());
-    assert_eq!(c.request(Method::GET, &path, Value::Null).await.status, 200);
-    c.request(
+    assert_eq!(
+        c.send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .status,
+        200
+    );
+    c.send_as_admin(
         Method::PATCH,
         &path,
         json!({"metadata": {"finalizers": null}}),
     )
     .await;
-    assert_eq!(c.request(Method::GET, &path, Value::Null).await.status, 404);
+    assert_eq!(
+        c.send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .status,
+        404
+    );
 
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "n"}});
-    c.request(Method::POST, "/api/v1/namespaces", namespace)
+    c.send_as_admin(Method::POST, "/api/v1/namespaces", namespace)
         .await;
-    let going = c
-        .request(Method::DELETE, "/api/v1/namespaces/n", Value::Null)
+    let terminating = c
+        .send_as_admin(Method::DELETE, "/api/v1/namespaces/n", Value::Null)
         .await
         .json();
-    assert_eq!(going["status"]["phase"], "Terminating");
+    assert_eq!(terminating["status"]["phase"], "Terminating");
     let late = c
-        .request(
+        .send_as_admin(
             Method::POST,
             "/api/v1/namespaces/n/configmaps",
             configmap("a"),
@@ -744,22 +796,22 @@ async fn finalizers_delay_the_deletion_of_objects_and_namespaces() {
         late["details"]["causes"][0]["reason"],
         "NamespaceTerminating"
     );
-    let mut empty = going;
+    let mut empty = terminating;
     empty["spec"] = json!({});
     assert_eq!(
-        c.request(Method::PUT, "/api/v1/namespaces/n/finalize", empty)
+        c.send_as_admin(Method::PUT, "/api/v1/namespaces/n/finalize", empty)
             .await
             .status,
         200
     );
     assert_eq!(
-        c.request(Method::GET, "/api/v1/namespaces/n", Value::Null)
+        c.send_as_admin(Method::GET, "/api/v1/namespaces/n", Value::Null)
             .await
             .status,
         404
     );
     assert_eq!(
-        c.request(Method::DELETE, "/api/v1/namespaces/default", Value::Null)
+        c.send_as_admin(Method::DELETE, "/api/v1/namespaces/default", Value::Null)
             .await
             .status,
         403

@@ -8,7 +8,7 @@ use std::time::Duration;
 use http::Method;
 use kontiki_api::user::{MASTERS, UNAUTHENTICATED, UserInfo};
 use kontiki_api::{ApiError, ObjectReader, Reason};
-use kontiki_pki::bootstrap::{GROUP as BOOTSTRAPPERS, MASTER_JOIN_GROUP};
+use kontiki_pki::bootstrap::{BOOTSTRAPPERS_GROUP as BOOTSTRAPPERS, MASTER_JOIN_GROUP};
 
 use crate::ConsistentReader;
 
@@ -88,20 +88,20 @@ impl Authorizer {
         objects: &dyn ConsistentReader,
     ) -> Decision {
         let applied_before = objects.applied_revision();
-        let decision = self.decide(user, attributes, objects);
+        let decision = self.authorize_from_cache(user, attributes, objects);
         // Anonymous requests must not trigger Raft quorum reads.
-        if decision.is_allowed() || user.is_in(UNAUTHENTICATED) {
+        if decision.is_allowed() || user.is_in_group(UNAUTHENTICATED) {
             return decision;
         }
         let newest = tokio::time::timeout(READ_INDEX_TIME_MAX, objects.read_index()).await;
         if matches!(newest, Ok(Ok(revision)) if revision > applied_before) {
-            return self.decide(user, attributes, objects);
+            return self.authorize_from_cache(user, attributes, objects);
         }
         decision
     }
 
     /// Decides from this master's cache.
-    pub fn decide(
+    pub fn authorize_from_cache(
         &self,
         user: &UserInfo,
         attributes: &Attributes<'_>,
@@ -114,7 +114,7 @@ impl Authorizer {
                 Decision::Denied(String::new())
             };
         }
-        if user.is_in(MASTERS) {
+        if user.is_in_group(MASTERS) {
             return Decision::Allowed(None);
         }
         let mut reasons = Vec::new();
@@ -138,14 +138,14 @@ impl Authorizer {
 /// not apply, because a role that allows reading all paths would expose the cluster's keys.
 fn is_endpoint_allowed(user: &UserInfo, attributes: &Attributes<'_>) -> bool {
     if attributes.path == JOIN_MASTER_PATH && attributes.verb == "post" {
-        user.is_in(MASTER_JOIN_GROUP)
+        user.is_in_group(MASTER_JOIN_GROUP)
     } else {
-        user.is_in(MASTERS)
+        user.is_in_group(MASTERS)
     }
 }
 
 /// The verb of a non-resource request.
-pub fn path_verb(method: &Method) -> String {
+pub fn non_resource_verb(method: &Method) -> String {
     method.as_str().to_ascii_lowercase()
 }
 
@@ -161,7 +161,7 @@ pub fn forbidden(user: &UserInfo, attributes: &Attributes<'_>, reason: &str) -> 
             "forbidden: User {username:?} cannot {} path {:?}{reason}",
             attributes.verb, attributes.path
         );
-        if attributes.path == JOIN_MASTER_PATH && user.is_in(BOOTSTRAPPERS) {
+        if attributes.path == JOIN_MASTER_PATH && user.is_in_group(BOOTSTRAPPERS) {
             message += ": this token adds workers; make one for masters with `kontiki token create --role server`";
         }
         let mut e = ApiError::new(Reason::Forbidden, message);

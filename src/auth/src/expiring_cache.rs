@@ -31,8 +31,8 @@ struct Generations<K, V> {
 
 struct Expiring<V> {
     value: V,
-    from: Timestamp,
-    until: Timestamp,
+    valid_from: Timestamp,
+    valid_until: Timestamp,
 }
 
 impl<K: Hash + Eq + Copy, V: Clone> ExpiringCache<K, V> {
@@ -50,13 +50,13 @@ impl<K: Hash + Eq + Copy, V: Clone> ExpiringCache<K, V> {
     /// The value, unless it has expired. After the clock was set back, values from the future count as expired.
     pub fn get(&self, key: &K, now: Timestamp) -> Option<V> {
         let mut generations = self.generations.lock();
-        let is_valid = |e: &Expiring<V>| e.from <= now && now < e.until;
+        let is_valid = |e: &Expiring<V>| e.valid_from <= now && now < e.valid_until;
         if let Some(e) = generations.young.get(key) {
             return is_valid(e).then(|| e.value.clone());
         }
         let old = generations.old.remove(key).filter(is_valid)?;
         let value = old.value.clone();
-        self.insert_into(&mut generations, *key, old);
+        self.insert_young(&mut generations, *key, old);
         Some(value)
     }
 
@@ -64,12 +64,12 @@ impl<K: Hash + Eq + Copy, V: Clone> ExpiringCache<K, V> {
     pub fn insert(&self, key: K, value: V, now: Timestamp, until: Timestamp) {
         let entry = Expiring {
             value,
-            from: now,
-            until,
+            valid_from: now,
+            valid_until: until,
         };
         let mut generations = self.generations.lock();
         generations.old.remove(&key);
-        self.insert_into(&mut generations, key, entry);
+        self.insert_young(&mut generations, key, entry);
     }
 
     /// Removes all entries.
@@ -79,7 +79,7 @@ impl<K: Hash + Eq + Copy, V: Clone> ExpiringCache<K, V> {
         generations.old.clear();
     }
 
-    fn insert_into(&self, g: &mut Generations<K, V>, key: K, entry: Expiring<V>) {
+    fn insert_young(&self, g: &mut Generations<K, V>, key: K, entry: Expiring<V>) {
         if g.young.len() >= self.generation_max && !g.young.contains_key(&key) {
             g.old = std::mem::take(&mut g.young);
         }

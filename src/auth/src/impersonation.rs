@@ -98,12 +98,12 @@ fn parse(headers: &HeaderMap) -> Result<Option<UserInfo>, ApiError> {
     }
     Err(ApiError::bad_request(format!(
         "requested {} without impersonating a user name",
-        in_go(&user)
+        format_as_go(&user)
     )))
 }
 
 /// Formats the user as Go prints it, for upstream's message.
-fn in_go(user: &UserInfo) -> String {
+fn format_as_go(user: &UserInfo) -> String {
     let strings = |all: &[String]| {
         let all: Vec<String> = all.iter().map(|s| format!("{s:?}")).collect();
         match all.len() {
@@ -167,7 +167,7 @@ fn with_default_groups(mut user: UserInfo) -> UserInfo {
     {
         user.groups = serviceaccount::group_names(namespace);
     }
-    if !user.is_in(AUTHENTICATED) && !user.is_in(UNAUTHENTICATED) {
+    if !user.is_in_group(AUTHENTICATED) && !user.is_in_group(UNAUTHENTICATED) {
         let is_anonymous = user.name == ANONYMOUS;
         let group = if is_anonymous {
             UNAUTHENTICATED

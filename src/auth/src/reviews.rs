@@ -23,7 +23,7 @@ pub fn is_review(group: &str, plural: &str) -> bool {
 }
 
 /// The user that these fields describe. Its name is called `username` in a `TokenReview` and `user` in a `SubjectAccessReview`.
-pub fn user_of(fields: &Value, name_key: &str) -> UserInfo {
+pub fn parse_user(fields: &Value, name_key: &str) -> UserInfo {
     let texts = |values: &[Value]| -> Vec<String> {
         let values = values.iter().filter_map(Value::as_str);
         values.map(str::to_owned).collect()
@@ -87,17 +87,22 @@ impl Reviewer<'_> {
             }
             _ => {
                 subject_access_review::validate(resource, namespace, &review)?;
-                self.access(resource, user, &review).await
+                self.access_review_status(resource, user, &review).await
             }
         };
         Ok(review)
     }
 
     /// The status of an access review, for the requesting user or for the user that the review names.
-    async fn access(&self, resource: &Resource, user: &UserInfo, review: &Value) -> Value {
+    async fn access_review_status(
+        &self,
+        resource: &Resource,
+        user: &UserInfo,
+        review: &Value,
+    ) -> Value {
         let subject = match resource.plural {
             "selfsubjectaccessreviews" => user.clone(),
-            _ => user_of(&review["spec"], "user"),
+            _ => parse_user(&review["spec"], "user"),
         };
         subject_access_review::status(review, &subject, self.authorizer, self.objects).await
     }

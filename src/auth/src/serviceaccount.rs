@@ -18,23 +18,23 @@ use crate::expiring_cache::cache_key;
 
 mod claims;
 mod issuer;
-mod key_pair;
+mod key_ring;
 mod legacy;
 mod signing_key;
 pub mod token_request;
 mod verified_tokens;
 
 pub use issuer::TokenIssuer;
-pub use key_pair::SignatureAlgorithm;
-use key_pair::SigningKey;
+use key_ring::KeyRing;
+pub use key_ring::{KeyStatus, RotatedKey, SIGNING_DELAY};
 pub use legacy::SecretPatcher;
-use signing_key::KeyRing;
-pub use signing_key::{KeyStatus, RotatedKey, SIGNING_DELAY};
+pub use signing_key::SignatureAlgorithm;
+use signing_key::SigningKey;
 pub use token_request::IssuedToken;
 use verified_tokens::{Dependency, Revisions, VerifiedTokens};
 
 /// The maximum lifetime of a token from a `TokenRequest`, and so the time for which a replaced key is needed.
-pub const TOKEN_LIFE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+pub const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The prefix of the user names of service accounts.
 const USERNAME_PREFIX: &str = "system:serviceaccount:";
 /// The group of all service accounts.
@@ -77,13 +77,13 @@ fn user_info(
 
 /// Issues and verifies tokens of service accounts.
 pub struct ServiceAccountTokens {
-    first_key_pem: String,
+    initial_key_pem: String,
     keys: RwLock<KeyRing>,
     issuer: TokenIssuer,
     objects: Arc<dyn ConsistentReader>,
     secrets: Arc<dyn SecretPatcher>,
     clock: Arc<dyn Clock>,
-    verified: VerifiedTokens,
+    verified_tokens: VerifiedTokens,
 }
 
 impl ServiceAccountTokens {
@@ -99,13 +99,13 @@ impl ServiceAccountTokens {
         clock: Arc<dyn Clock>,
     ) -> Result<ServiceAccountTokens, kontiki_pki::Error> {
         Ok(ServiceAccountTokens {
-            first_key_pem: key_pem.to_owned(),
+            initial_key_pem: key_pem.to_owned(),
             keys: RwLock::new(KeyRing::new(SigningKey::from_pem(key_pem)?)),
             issuer,
             objects,
             secrets,
             clock,
-            verified: VerifiedTokens::new(),
+            verified_tokens: VerifiedTokens::new(),
         })
     }
 
@@ -114,12 +114,12 @@ impl ServiceAccountTokens {
     /// # Errors
     /// A key is not usable. The keys stay as they are.
     pub fn set_rotated_keys(&self, newer: &[RotatedKey]) -> Result<(), kontiki_pki::Error> {
-        let mut keys = KeyRing::new(SigningKey::from_pem(&self.first_key_pem)?);
+        let mut keys = KeyRing::new(SigningKey::from_pem(&self.initial_key_pem)?);
         for key in newer {
             keys.add(SigningKey::from_pkcs8(&key.pkcs8)?, key.created);
         }
         *self.keys.write() = keys;
-        self.verified.clear();
+        self.verified_tokens.clear();
         Ok(())
     }
 
@@ -142,8 +142,8 @@ impl ServiceAccountTokens {
     }
 
     /// Whether a key of the cluster, also one that has expired, signs with this algorithm.
-    pub fn uses(&self, algorithm: SignatureAlgorithm) -> bool {
-        self.keys.read().uses(algorithm)
+    pub fn has_key_with_algorithm(&self, algorithm: SignatureAlgorithm) -> bool {
+        self.keys.read().has_key_with_algorithm(algorithm)
     }
 
     /// The issuer.
@@ -203,8 +203,8 @@ impl ServiceAccountTokens {
             let token_audiences: Vec<&str> = token_audiences.filter_map(Value::as_str).collect();
             return Err(format!(
                 "[{INVALID}, token audiences {} is invalid for the target audiences {}]",
-                quoted(&token_audiences),
-                quoted(requested)
+                go_quoted_list(&token_audiences),
+                go_quoted_list(requested)
             ));
         }
         let user = self.user_of(token, &claims).ok_or(INVALID)?;
@@ -234,7 +234,7 @@ fn dependencies(claims: &Value) -> Vec<Dependency> {
 }
 
 /// Formats a list like Go's `%q`, as in upstream's messages.
-fn quoted(texts: &[&str]) -> String {
+fn go_quoted_list(texts: &[&str]) -> String {
     let texts: Vec<String> = texts.iter().map(|t| format!("{t:?}")).collect();
     format!("[{}]", texts.join(" "))
 }
@@ -247,7 +247,7 @@ impl TokenAuthenticator for ServiceAccountAuthenticator {
     async fn authenticate_token(&self, token: &str) -> Result<Option<UserInfo>, ApiError> {
         let tokens = &self.0;
         let (key, now) = (cache_key(token), tokens.clock.now());
-        if let Some(user) = tokens.verified.get(&key, &*tokens.objects, now) {
+        if let Some(user) = tokens.verified_tokens.get(&key, &*tokens.objects, now) {
             return Ok(Some(user));
         }
         let Some(claims) = tokens.verify(token) else {
@@ -278,7 +278,9 @@ impl TokenAuthenticator for ServiceAccountAuthenticator {
             }
         }
         let (user, revisions) = found.ok_or_else(unauthorized)?;
-        tokens.verified.insert(key, &user, revisions, &claims, now);
+        tokens
+            .verified_tokens
+            .insert(key, &user, revisions, &claims, now);
         Ok(Some(user))
     }
 }

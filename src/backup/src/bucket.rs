@@ -12,7 +12,7 @@ use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 
 use crate::transport::HyperConnector;
-use crate::{BucketOptions, Entry, Error, SnapshotName, credentials};
+use crate::{BucketOptions, Error, SnapshotEntry, SnapshotName, credentials};
 
 /// The size of a part of an upload. An upload has at most 10,000 parts: 160 GB.
 const PART_BYTES: usize = 16 * 1024 * 1024;
@@ -20,14 +20,14 @@ const PART_BYTES: usize = 16 * 1024 * 1024;
 const RETRIES_MAX: usize = 5;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The default region. Most services other than Amazon's accept it.
-const REGION: &str = "us-east-1";
+const DEFAULT_REGION: &str = "us-east-1";
 
 /// A bucket with a prefix for all object names.
 #[derive(Debug)]
 pub(crate) struct Bucket {
     store: Arc<AmazonS3>,
     prefix: String,
-    shown: String,
+    display_url: String,
 }
 
 impl Bucket {
@@ -50,7 +50,7 @@ impl Bucket {
         let credentials = credentials::find(&|name| std::env::var(name).ok()).map_err(&invalid)?;
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
-            .with_region(options.region.as_deref().unwrap_or(REGION))
+            .with_region(options.region.as_deref().unwrap_or(DEFAULT_REGION))
             .with_disable_bulk_delete(true)
             .with_retry(RetryConfig {
                 max_retries: RETRIES_MAX,
@@ -91,7 +91,7 @@ impl Bucket {
         Ok(Bucket {
             store: Arc::new(store),
             prefix: prefix.trim_matches('/').to_owned(),
-            shown: destination.to_owned(),
+            display_url: destination.to_owned(),
         })
     }
 
@@ -100,7 +100,7 @@ impl Bucket {
     }
 
     fn error(&self, operation: &'static str) -> impl FnOnce(object_store::Error) -> Error {
-        let destination = self.shown.clone();
+        let destination = self.display_url.clone();
         move |source| Error::Bucket {
             operation,
             destination,
@@ -108,7 +108,7 @@ impl Bucket {
         }
     }
 
-    pub(crate) async fn list(&self) -> Result<Vec<Entry>, Error> {
+    pub(crate) async fn list(&self) -> Result<Vec<SnapshotEntry>, Error> {
         let prefix = (!self.prefix.is_empty()).then(|| Path::from(self.prefix.as_str()));
         let found = self
             .store
@@ -117,7 +117,7 @@ impl Bucket {
             .map_err(self.error("list the snapshots"))?;
         let entries = found.objects.into_iter().filter_map(|object| {
             let name: SnapshotName = object.location.filename()?.parse().ok()?;
-            Some(Entry {
+            Some(SnapshotEntry {
                 name,
                 bytes: object.size,
             })
@@ -128,10 +128,10 @@ impl Bucket {
     pub(crate) fn upload(&self, name: &str) -> BucketUpload {
         BucketUpload {
             store: Arc::clone(&self.store),
-            shown: self.shown.clone(),
+            display_url: self.display_url.clone(),
             path: self.path(name),
-            part: BytesMut::new(),
-            parts: None,
+            buffer: BytesMut::new(),
+            multipart: None,
         }
     }
 
@@ -156,29 +156,29 @@ impl Bucket {
 #[derive(Debug)]
 pub(crate) struct BucketUpload {
     store: Arc<AmazonS3>,
-    shown: String,
+    display_url: String,
     path: Path,
-    part: BytesMut,
+    buffer: BytesMut,
     /// The multipart upload, which starts once there is a second part.
-    parts: Option<Box<dyn MultipartUpload>>,
+    multipart: Option<Box<dyn MultipartUpload>>,
 }
 
 impl BucketUpload {
     pub(crate) async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
-        self.part.extend_from_slice(&bytes);
-        while self.part.len() > PART_BYTES {
-            let part = self.part.split_to(PART_BYTES).freeze();
-            self.send(part).await?;
+        self.buffer.extend_from_slice(&bytes);
+        while self.buffer.len() > PART_BYTES {
+            let part = self.buffer.split_to(PART_BYTES).freeze();
+            self.upload_part(part).await?;
         }
         Ok(())
     }
 
-    async fn send(&mut self, part: Bytes) -> Result<(), Error> {
-        if self.parts.is_none() {
+    async fn upload_part(&mut self, part: Bytes) -> Result<(), Error> {
+        if self.multipart.is_none() {
             let upload = self.store.put_multipart(&self.path).await;
-            self.parts = Some(upload.map_err(|source| self.error(source))?);
+            self.multipart = Some(upload.map_err(|source| self.error(source))?);
         }
-        let parts = self.parts.as_mut().expect("the upload has begun");
+        let parts = self.multipart.as_mut().expect("the upload has begun");
         let sent = parts.put_part(PutPayload::from_bytes(part)).await;
         sent.map_err(|source| self.error(source))
     }
@@ -186,22 +186,22 @@ impl BucketUpload {
     fn error(&self, source: object_store::Error) -> Error {
         Error::Bucket {
             operation: "write a snapshot",
-            destination: self.shown.clone(),
+            destination: self.display_url.clone(),
             source,
         }
     }
 
     pub(crate) async fn finish(mut self) -> Result<(), Error> {
-        let last = std::mem::take(&mut self.part).freeze();
-        if self.parts.is_none() {
+        let last = std::mem::take(&mut self.buffer).freeze();
+        if self.multipart.is_none() {
             let put = self
                 .store
                 .put(&self.path, PutPayload::from_bytes(last))
                 .await;
             return put.map(drop).map_err(|source| self.error(source));
         }
-        let finished = match self.send(last).await {
-            Ok(()) => match self.parts.as_mut() {
+        let finished = match self.upload_part(last).await {
+            Ok(()) => match self.multipart.as_mut() {
                 Some(parts) => parts
                     .complete()
                     .await
@@ -219,10 +219,10 @@ impl BucketUpload {
 
     /// Removes the parts, which the service would keep and charge for.
     pub(crate) async fn abort(mut self) {
-        if let Some(parts) = &mut self.parts
+        if let Some(parts) = &mut self.multipart
             && let Err(error) = parts.abort().await
         {
-            tracing::warn!(destination = self.shown, %error, "the parts of a failed upload cannot be removed");
+            tracing::warn!(destination = self.display_url, %error, "the parts of a failed upload cannot be removed");
         }
     }
 }

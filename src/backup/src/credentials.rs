@@ -94,7 +94,7 @@ fn parse(text: &str, profile: &str) -> Option<Credentials> {
 mod tests {
     use super::*;
 
-    fn found(vars: &[(&str, &str)]) -> Result<Option<Credentials>, String> {
+    fn find_with_env(vars: &[(&str, &str)]) -> Result<Option<Credentials>, String> {
         find(&|name| {
             let var = vars.iter().find(|(n, _)| *n == name);
             var.map(|(_, value)| (*value).to_owned())
@@ -103,12 +103,12 @@ mod tests {
 
     #[test]
     fn the_environment_takes_precedence_over_a_file() {
-        let c = found(&[("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "s")]);
+        let c = find_with_env(&[("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "s")]);
         let c = c.expect("valid").expect("found");
         assert_eq!((c.access_key_id.as_str(), c.session_token), ("a", None));
-        assert!(found(&[("AWS_ACCESS_KEY_ID", "a")]).is_err());
-        assert_eq!(found(&[("HOME", "/nonexistent")]), Ok(None));
-        assert_eq!(found(&[]), Ok(None));
+        assert!(find_with_env(&[("AWS_ACCESS_KEY_ID", "a")]).is_err());
+        assert_eq!(find_with_env(&[("HOME", "/nonexistent")]), Ok(None));
+        assert_eq!(find_with_env(&[]), Ok(None));
     }
 
     #[test]
@@ -118,7 +118,7 @@ mod tests {
         let text = "# ours\n[other]\naws_access_key_id = x\n[default]\naws_access_key_id=id\naws_secret_access_key = s=/+\n";
         std::fs::write(&path, text).expect("written");
         let path = path.to_str().expect("a path");
-        let c = found(&[("AWS_SHARED_CREDENTIALS_FILE", path)])
+        let c = find_with_env(&[("AWS_SHARED_CREDENTIALS_FILE", path)])
             .expect("valid")
             .expect("found");
         assert_eq!(
@@ -126,11 +126,11 @@ mod tests {
             ("id", "s=/+")
         );
         assert!(!format!("{c:?}").contains("s=/+"));
-        let e = found(&[
+        let e = find_with_env(&[
             ("AWS_SHARED_CREDENTIALS_FILE", path),
             ("AWS_PROFILE", "other"),
         ]);
         assert!(e.expect_err("no secret").contains("[other]"));
-        assert!(found(&[("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent")]).is_err());
+        assert!(find_with_env(&[("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent")]).is_err());
     }
 }

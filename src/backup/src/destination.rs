@@ -26,7 +26,7 @@ pub struct BucketOptions {
 
 /// A snapshot in a destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct SnapshotEntry {
     /// The name of the snapshot.
     pub name: SnapshotName,
     /// The size of the snapshot.
@@ -37,7 +37,7 @@ pub struct Entry {
 #[derive(Debug)]
 pub struct Destination {
     /// The path or URL, for messages.
-    shown: String,
+    display_name: String,
     kind: DestinationKind,
 }
 
@@ -81,7 +81,7 @@ impl Destination {
             DestinationKind::Directory(path)
         };
         Ok(Destination {
-            shown: destination.trim_end_matches('/').to_owned(),
+            display_name: destination.trim_end_matches('/').to_owned(),
             kind,
         })
     }
@@ -95,7 +95,7 @@ impl Destination {
     ///
     /// # Errors
     /// The destination cannot be read.
-    pub async fn list(&self) -> Result<Vec<Entry>, Error> {
+    pub async fn list(&self) -> Result<Vec<SnapshotEntry>, Error> {
         let mut entries = match &self.kind {
             DestinationKind::Directory(path) => directory::list(path).await?,
             DestinationKind::Bucket(bucket) => bucket.list().await?,
@@ -108,10 +108,10 @@ impl Destination {
     ///
     /// # Errors
     /// The destination cannot be written.
-    pub async fn upload(&self, name: &SnapshotName) -> Result<Upload, Error> {
+    pub async fn begin_upload(&self, name: &SnapshotName) -> Result<Upload, Error> {
         Ok(Upload(match &self.kind {
             DestinationKind::Directory(path) => {
-                UploadTarget::File(FileUpload::begin(path, &name.to_string()).await?)
+                UploadTarget::File(FileUpload::in_directory(path, &name.to_string()).await?)
             }
             DestinationKind::Bucket(bucket) => {
                 UploadTarget::Bucket(bucket.upload(&name.to_string()))
@@ -130,7 +130,7 @@ impl Destination {
         };
         found?.ok_or_else(|| Error::NotFound {
             name: name.to_owned(),
-            destination: self.shown.clone(),
+            destination: self.display_name.clone(),
         })
     }
 
@@ -153,7 +153,7 @@ impl Destination {
 
 impl std::fmt::Display for Destination {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.shown)
+        f.write_str(&self.display_name)
     }
 }
 
@@ -163,7 +163,7 @@ impl Upload {
     /// # Errors
     /// The file cannot be written.
     pub async fn to_file(path: &Path) -> Result<Upload, Error> {
-        Ok(Upload(UploadTarget::File(FileUpload::to(path).await?)))
+        Ok(Upload(UploadTarget::File(FileUpload::at_path(path).await?)))
     }
 
     /// Writes the next bytes.

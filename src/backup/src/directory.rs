@@ -7,10 +7,10 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use tokio::io::AsyncWriteExt;
 
-use crate::{Entry, Error, SnapshotName};
+use crate::{Error, SnapshotEntry, SnapshotName};
 
 /// The suffix of incomplete files. Their names also begin with a dot.
-const PARTIAL: &str = ".partial";
+const PARTIAL_SUFFIX: &str = ".partial";
 /// An incomplete file older than this is a leftover from a crash.
 const PARTIAL_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
@@ -30,14 +30,14 @@ pub(crate) fn file_error(
 #[derive(Debug)]
 pub(crate) struct FileUpload {
     file: tokio::fs::File,
-    staged: PathBuf,
+    temporary_path: PathBuf,
     path: PathBuf,
-    done: bool,
+    is_renamed: bool,
 }
 
 impl FileUpload {
     /// Begins a file in this directory, which is created if it does not exist.
-    pub(crate) async fn begin(directory: &Path, name: &str) -> Result<FileUpload, Error> {
+    pub(crate) async fn in_directory(directory: &Path, name: &str) -> Result<FileUpload, Error> {
         let path = directory.to_owned();
         tokio::task::spawn_blocking(move || {
             std::fs::DirBuilder::new()
@@ -49,17 +49,20 @@ impl FileUpload {
         .map_err(std::io::Error::other)
         .flatten()
         .map_err(file_error("make", directory))?;
-        remove_partials(directory).await;
-        FileUpload::to(&directory.join(name)).await
+        remove_stale_partial_files(directory).await;
+        FileUpload::at_path(&directory.join(name)).await
     }
 
     /// Begins a file at this path.
-    pub(crate) async fn to(path: &Path) -> Result<FileUpload, Error> {
+    pub(crate) async fn at_path(path: &Path) -> Result<FileUpload, Error> {
         let name = path
             .file_name()
             .map(|n| n.to_string_lossy().into_owned())
             .unwrap_or_default();
-        let staged = path.with_file_name(format!(".{name}.{:08x}{PARTIAL}", rand::random::<u32>()));
+        let staged = path.with_file_name(format!(
+            ".{name}.{:08x}{PARTIAL_SUFFIX}",
+            rand::random::<u32>()
+        ));
         let file = tokio::fs::OpenOptions::from({
             let mut options = std::fs::OpenOptions::new();
             options.write(true).create_new(true).mode(0o600);
@@ -70,9 +73,9 @@ impl FileUpload {
         .map_err(file_error("write", &staged))?;
         Ok(FileUpload {
             file,
-            staged,
+            temporary_path: staged,
             path: path.to_owned(),
-            done: false,
+            is_renamed: false,
         })
     }
 
@@ -80,7 +83,7 @@ impl FileUpload {
         self.file
             .write_all(bytes)
             .await
-            .map_err(file_error("write", &self.staged))
+            .map_err(file_error("write", &self.temporary_path))
     }
 
     /// Syncs the file and renames it to its final name.
@@ -88,15 +91,15 @@ impl FileUpload {
         self.file
             .flush()
             .await
-            .map_err(file_error("write", &self.staged))?;
+            .map_err(file_error("write", &self.temporary_path))?;
         self.file
             .sync_all()
             .await
-            .map_err(file_error("sync", &self.staged))?;
-        tokio::fs::rename(&self.staged, &self.path)
+            .map_err(file_error("sync", &self.temporary_path))?;
+        tokio::fs::rename(&self.temporary_path, &self.path)
             .await
             .map_err(file_error("write", &self.path))?;
-        self.done = true;
+        self.is_renamed = true;
         let parent = match self.path.parent() {
             Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
             _ => PathBuf::from("."),
@@ -113,16 +116,16 @@ impl FileUpload {
 
 impl Drop for FileUpload {
     fn drop(&mut self) {
-        if !self.done
-            && let Err(error) = std::fs::remove_file(&self.staged)
+        if !self.is_renamed
+            && let Err(error) = std::fs::remove_file(&self.temporary_path)
         {
-            tracing::warn!(path = %self.staged.display(), %error, "a part of a snapshot cannot be removed");
+            tracing::warn!(path = %self.temporary_path.display(), %error, "a part of a snapshot cannot be removed");
         }
     }
 }
 
 /// Removes old incomplete files, which crashes have left.
-async fn remove_partials(directory: &Path) {
+async fn remove_stale_partial_files(directory: &Path) {
     let Ok(mut entries) = tokio::fs::read_dir(directory).await else {
         return;
     };
@@ -130,7 +133,7 @@ async fn remove_partials(directory: &Path) {
         let name = entry.file_name();
         let is_partial = name
             .to_str()
-            .is_some_and(|n| n.starts_with(".kontiki-") && n.ends_with(PARTIAL));
+            .is_some_and(|n| n.starts_with(".kontiki-") && n.ends_with(PARTIAL_SUFFIX));
         let modified = entry.metadata().await.and_then(|m| m.modified());
         let is_old = modified.is_ok_and(|m| {
             SystemTime::now()
@@ -147,7 +150,7 @@ async fn remove_partials(directory: &Path) {
 }
 
 /// The snapshots in a directory; none if it does not exist.
-pub(crate) async fn list(directory: &Path) -> Result<Vec<Entry>, Error> {
+pub(crate) async fn list(directory: &Path) -> Result<Vec<SnapshotEntry>, Error> {
     let mut entries = match tokio::fs::read_dir(directory).await {
         Ok(entries) => entries,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -171,7 +174,7 @@ pub(crate) async fn list(directory: &Path) -> Result<Vec<Entry>, Error> {
             .await
             .map_err(file_error("read", &entry.path()))?;
         if metadata.is_file() {
-            found.push(Entry {
+            found.push(SnapshotEntry {
                 name,
                 bytes: metadata.len(),
             });

@@ -21,9 +21,9 @@ pub mod retention;
 pub mod schedule;
 mod transport;
 
-pub use destination::{BucketOptions, Destination, Entry, Upload};
+pub use destination::{BucketOptions, Destination, SnapshotEntry, Upload};
 pub use name::SnapshotName;
-pub use pipe::{ChunkStream, PipeReader, PipeWriter, pipe, reader};
+pub use pipe::{ChunkStream, PipeReader, PipeWriter, blocking_reader, pipe};
 
 /// Why an operation on a destination failed.
 #[derive(Debug, thiserror::Error)]

@@ -10,7 +10,7 @@ use jiff::tz::TimeZone;
 const PREFIX: &str = "kontiki-";
 const SUFFIX: &str = ".snapshot";
 /// The format of the time, in UTC.
-const TIME: &str = "%Y%m%dT%H%M%SZ";
+const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// `kontiki-<cluster>-<UTC time>-r<revision>.snapshot`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +36,7 @@ impl SnapshotName {
 
 impl fmt::Display for SnapshotName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = self.time.to_zoned(TimeZone::UTC).strftime(TIME);
+        let time = self.time.to_zoned(TimeZone::UTC).strftime(TIME_FORMAT);
         write!(
             f,
             "{PREFIX}{}-{time}-r{}{SUFFIX}",
@@ -58,7 +58,7 @@ impl FromStr for SnapshotName {
             let inner = text.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?;
             let (rest, revision) = inner.rsplit_once("-r")?;
             let (cluster, time) = rest.rsplit_once('-')?;
-            let time = jiff::civil::DateTime::strptime(TIME, time).ok()?;
+            let time = jiff::civil::DateTime::strptime(TIME_FORMAT, time).ok()?;
             let name = SnapshotName {
                 cluster: cluster.to_owned(),
                 time: time.to_zoned(TimeZone::UTC).ok()?.timestamp(),

@@ -100,7 +100,7 @@ impl Write for PipeWriter {
 }
 
 /// A pipe from a stream to a thread. Returns the reading end, and a future that has to be polled to completion.
-pub fn reader<S>(mut chunks: S) -> (PipeReader, impl Future<Output = ()> + Send)
+pub fn blocking_reader<S>(mut chunks: S) -> (PipeReader, impl Future<Output = ()> + Send)
 where
     S: Stream<Item = io::Result<Bytes>> + Send + Unpin,
 {
@@ -177,7 +177,7 @@ mod tests {
             Ok(Bytes::new()),
             Ok(Bytes::from_static(b"c")),
         ];
-        let (mut reader, feed) = reader(futures::stream::iter(chunks));
+        let (mut reader, feed) = blocking_reader(futures::stream::iter(chunks));
         let reading = tokio::task::spawn_blocking(move || {
             let mut text = String::new();
             reader.read_to_string(&mut text).map(|_| text)

@@ -16,16 +16,16 @@ use parking_lot::Mutex;
 const KEY_ID: &str = "TESTKEYID";
 
 #[derive(Default)]
-struct S3 {
+struct FakeS3 {
     objects: Mutex<BTreeMap<String, Bytes>>,
     uploads: Mutex<BTreeMap<String, BTreeMap<u32, Bytes>>>,
     /// The number of remaining injected failures, by kind of request.
     failures: Mutex<BTreeMap<&'static str, u32>>,
-    unsigned: Mutex<u32>,
+    unsigned_requests: Mutex<u32>,
 }
 
-impl S3 {
-    fn fails(&self, kind: &'static str) -> bool {
+impl FakeS3 {
+    fn consume_injected_failure(&self, kind: &'static str) -> bool {
         let mut failures = self.failures.lock();
         match failures.get_mut(kind) {
             Some(left) if *left > 0 => {
@@ -36,7 +36,7 @@ impl S3 {
         }
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let (head, body) = request.into_parts();
         let body = body.collect().await.expect("a body").to_bytes();
         let authorization = head
@@ -48,8 +48,8 @@ impl S3 {
                 && a.contains("Signature=")
         });
         if !signed {
-            *self.unsigned.lock() += 1;
-            return xml(
+            *self.unsigned_requests.lock() += 1;
+            return xml_response(
                 StatusCode::FORBIDDEN,
                 "<Error><Code>AccessDenied</Code></Error>",
             );
@@ -79,21 +79,21 @@ impl S3 {
                     .header("content-length", bytes.len())
                     .body(Full::new(bytes.clone()))
                     .expect("an answer"),
-                None => xml(
+                None => xml_response(
                     StatusCode::NOT_FOUND,
                     "<Error><Code>NoSuchKey</Code></Error>",
                 ),
             },
             (Method::POST, None) if query.contains_key("uploads") => {
                 self.uploads.lock().insert("u1".into(), BTreeMap::new());
-                xml(
+                xml_response(
                     StatusCode::OK,
                     "<InitiateMultipartUploadResult><UploadId>u1</UploadId></InitiateMultipartUploadResult>",
                 )
             }
             (Method::PUT, Some(id)) => {
-                if self.fails("part") {
-                    return xml(
+                if self.consume_injected_failure("part") {
+                    return xml_response(
                         StatusCode::INTERNAL_SERVER_ERROR,
                         "<Error><Code>InternalError</Code></Error>",
                     );
@@ -104,11 +104,11 @@ impl S3 {
                     .get_mut(id)
                     .expect("an upload")
                     .insert(part, body);
-                etag()
+                etag_response()
             }
             (Method::POST, Some(id)) => {
-                if self.fails("complete") {
-                    return xml(
+                if self.consume_injected_failure("complete") {
+                    return xml_response(
                         StatusCode::BAD_REQUEST,
                         "<Error><Code>InvalidPart</Code></Error>",
                     );
@@ -116,22 +116,22 @@ impl S3 {
                 let parts = self.uploads.lock().remove(id).expect("an upload");
                 let whole: Vec<u8> = parts.into_values().flatten().collect();
                 self.objects.lock().insert(path, whole.into());
-                xml(
+                xml_response(
                     StatusCode::OK,
                     "<CompleteMultipartUploadResult><ETag>\"e\"</ETag></CompleteMultipartUploadResult>",
                 )
             }
             (Method::DELETE, Some(id)) => {
                 self.uploads.lock().remove(id);
-                xml(StatusCode::NO_CONTENT, "")
+                xml_response(StatusCode::NO_CONTENT, "")
             }
             (Method::PUT, None) => {
                 self.objects.lock().insert(path, body);
-                etag()
+                etag_response()
             }
             (Method::DELETE, None) => {
                 self.objects.lock().remove(&path);
-                xml(StatusCode::NO_CONTENT, "")
+                xml_response(StatusCode::NO_CONTENT, "")
             }
             other => panic!("a request that is not expected: {other:?} {path}"),
         }
@@ -150,7 +150,7 @@ impl S3 {
                 )
             })
             .collect();
-        xml(
+        xml_response(
             StatusCode::OK,
             &format!(
                 "<ListBucketResult><IsTruncated>false</IsTruncated>{contents}</ListBucketResult>"
@@ -159,7 +159,7 @@ impl S3 {
     }
 }
 
-fn xml(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
+fn xml_response(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
     Response::builder()
         .status(status)
         .header("content-type", "application/xml")
@@ -167,7 +167,7 @@ fn xml(status: StatusCode, text: &str) -> Response<Full<Bytes>> {
         .expect("an answer")
 }
 
-fn etag() -> Response<Full<Bytes>> {
+fn etag_response() -> Response<Full<Bytes>> {
     Response::builder()
         .header("etag", "\"e\"")
         .body(Full::default())
@@ -175,7 +175,7 @@ fn etag() -> Response<Full<Bytes>> {
 }
 
 /// Serves until the test's runtime ends, and returns the URL.
-async fn serve(s3: Arc<S3>) -> String {
+async fn serve(s3: Arc<FakeS3>) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0")
         .await
         .expect("a port");
@@ -186,7 +186,7 @@ async fn serve(s3: Arc<S3>) -> String {
             tokio::spawn(async move {
                 let service = hyper::service::service_fn(move |request| {
                     let s3 = s3.clone();
-                    async move { Ok::<_, Infallible>(s3.answer(request).await) }
+                    async move { Ok::<_, Infallible>(s3.respond(request).await) }
                 });
                 let connection = hyper::server::conn::http1::Builder::new();
                 // The client may close the connection at any time.
@@ -199,7 +199,7 @@ async fn serve(s3: Arc<S3>) -> String {
     format!("http://{address}")
 }
 
-fn name(second: i64) -> SnapshotName {
+fn snapshot_name_at(second: i64) -> SnapshotName {
     SnapshotName::new(
         "c1",
         jiff::Timestamp::from_second(second).expect("a time"),
@@ -208,7 +208,7 @@ fn name(second: i64) -> SnapshotName {
 }
 
 async fn put(destination: &Destination, name: &SnapshotName, content: &[u8]) -> Result<(), Error> {
-    let mut upload = destination.upload(name).await?;
+    let mut upload = destination.begin_upload(name).await?;
     for piece in content.chunks(1 << 20) {
         if let Err(error) = upload.write(Bytes::copy_from_slice(piece)).await {
             upload.abort().await;
@@ -230,40 +230,50 @@ async fn get(destination: &Destination, name: &str) -> Result<Vec<u8>, Error> {
 }
 
 /// The checks that every kind of destination must pass.
-async fn holds_snapshots(destination: &Destination) {
+async fn assert_stores_snapshots(destination: &Destination) {
     assert!(destination.list().await.expect("a list").is_empty());
     let small = b"a snapshot".to_vec();
     let large: Vec<u8> = (0..40u32 << 18).flat_map(u32::to_le_bytes).collect();
-    put(destination, &name(20), &large).await.expect("written");
-    put(destination, &name(10), &small).await.expect("written");
-    let there = destination.list().await.expect("a list");
-    let sizes: Vec<(SnapshotName, u64)> = there.into_iter().map(|e| (e.name, e.bytes)).collect();
+    put(destination, &snapshot_name_at(20), &large)
+        .await
+        .expect("written");
+    put(destination, &snapshot_name_at(10), &small)
+        .await
+        .expect("written");
+    let entries = destination.list().await.expect("a list");
+    let sizes: Vec<(SnapshotName, u64)> = entries.into_iter().map(|e| (e.name, e.bytes)).collect();
     assert_eq!(
         sizes,
         [
-            (name(10), small.len() as u64),
-            (name(20), large.len() as u64)
+            (snapshot_name_at(10), small.len() as u64),
+            (snapshot_name_at(20), large.len() as u64)
         ]
     );
     assert!(
-        get(destination, &name(20).to_string())
+        get(destination, &snapshot_name_at(20).to_string())
             .await
             .expect("there")
             == large
     );
     assert_eq!(
-        get(destination, &name(10).to_string())
+        get(destination, &snapshot_name_at(10).to_string())
             .await
             .expect("there"),
         small
     );
-    destination.delete(&name(10)).await.expect("deleted");
-    let missing = get(destination, &name(10).to_string())
+    destination
+        .delete(&snapshot_name_at(10))
+        .await
+        .expect("deleted");
+    let missing = get(destination, &snapshot_name_at(10).to_string())
         .await
         .expect_err("it is gone");
     assert!(matches!(missing, Error::NotFound { .. }), "{missing}");
     // An abandoned upload leaves nothing.
-    let mut upload = destination.upload(&name(30)).await.expect("begun");
+    let mut upload = destination
+        .begin_upload(&snapshot_name_at(30))
+        .await
+        .expect("begun");
     upload.write(Bytes::from(large)).await.expect("written");
     upload.abort().await;
     assert_eq!(destination.list().await.expect("a list").len(), 1);
@@ -272,7 +282,7 @@ async fn holds_snapshots(destination: &Destination) {
 /// All tests that need environment variables are in this one, because the process has only one environment.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_holds_snapshots() {
-    let s3 = Arc::new(S3::default());
+    let s3 = Arc::new(FakeS3::default());
     let endpoint = serve(s3.clone()).await;
     let options = BucketOptions {
         endpoint: Some(endpoint),
@@ -309,26 +319,30 @@ async fn a_bucket_holds_snapshots() {
         .insert("some/place/notes.txt".into(), Bytes::new());
     s3.objects
         .lock()
-        .insert(format!("some/{}", name(1)), Bytes::new());
-    holds_snapshots(&destination).await;
+        .insert(format!("some/{}", snapshot_name_at(1)), Bytes::new());
+    assert_stores_snapshots(&destination).await;
     assert_eq!(s3.objects.lock().len(), 3);
     assert!(s3.uploads.lock().is_empty(), "parts are left");
 
     // A request that fails once is retried. An upload that keeps failing leaves nothing.
     let large = vec![1; 40 << 20];
     s3.failures.lock().insert("part", 1);
-    put(&destination, &name(40), &large)
+    put(&destination, &snapshot_name_at(40), &large)
         .await
         .expect("tried again");
     s3.failures.lock().insert("complete", 100);
-    let error = put(&destination, &name(50), &large)
+    let error = put(&destination, &snapshot_name_at(50), &large)
         .await
         .expect_err("it fails");
     assert!(matches!(error, Error::Bucket { .. }), "{error}");
     assert!(s3.uploads.lock().is_empty(), "parts are left");
-    assert!(get(&destination, &name(50).to_string()).await.is_err());
+    assert!(
+        get(&destination, &snapshot_name_at(50).to_string())
+            .await
+            .is_err()
+    );
 
-    assert_eq!(*s3.unsigned.lock(), 0);
+    assert_eq!(*s3.unsigned_requests.lock(), 0);
     let file = std::path::Path::new(&home).join(".aws/credentials");
     std::fs::write(
         &file,
@@ -341,9 +355,9 @@ async fn a_bucket_holds_snapshots() {
         .await
         .expect_err("refused");
     assert!(
-        kontiki_base::chain(&refused).contains("AccessDenied"),
+        kontiki_base::error_chain(&refused).contains("AccessDenied"),
         "{}",
-        kontiki_base::chain(&refused)
+        kontiki_base::error_chain(&refused)
     );
     std::fs::remove_file(&file).expect("removed");
     let none = open("s3://bucket").expect_err("no credentials");
@@ -358,16 +372,19 @@ async fn a_directory_holds_snapshots() {
     let destination = Destination::open(path.to_str().expect("a path"), &BucketOptions::default())
         .expect("valid");
     assert!(destination.is_local());
-    holds_snapshots(&destination).await;
-    let left: Vec<_> = std::fs::read_dir(&path)
+    assert_stores_snapshots(&destination).await;
+    let remaining_files: Vec<_> = std::fs::read_dir(&path)
         .expect("a list")
         .map(|e| e.expect("an entry").path())
         .collect();
-    assert_eq!(left, [path.join(name(20).to_string())]);
+    assert_eq!(
+        remaining_files,
+        [path.join(snapshot_name_at(20).to_string())]
+    );
     let mode = |path: &std::path::Path| {
         std::fs::metadata(path).expect("there").permissions().mode() & 0o777
     };
-    assert_eq!((mode(&left[0]), mode(&path)), (0o600, 0o700));
+    assert_eq!((mode(&remaining_files[0]), mode(&path)), (0o600, 0o700));
 }
 
 #[test]

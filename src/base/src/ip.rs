@@ -38,8 +38,8 @@ impl IpFamily {
         }
     }
 
-    /// The address with this integer value; the inverse of [`number`]. Bits that the family does not have are ignored.
-    pub fn address(self, number: u128) -> IpAddr {
+    /// The address with this integer value; the inverse of [`to_integer`]. Bits that the family does not have are ignored.
+    pub fn address_from_integer(self, number: u128) -> IpAddr {
         let [.., a, b, c, d] = number.to_be_bytes();
         match self {
             IpFamily::V4 => Ipv4Addr::new(a, b, c, d).into(),
@@ -49,7 +49,7 @@ impl IpFamily {
 
     /// `0.0.0.0` or `::`.
     pub fn unspecified(self) -> IpAddr {
-        self.address(0)
+        self.address_from_integer(0)
     }
 
     /// The range of all addresses, which is the destination of a default route.
@@ -135,7 +135,7 @@ impl HasIpFamily for IpNet {
 }
 
 /// An address as an integer.
-pub fn number(address: IpAddr) -> u128 {
+pub fn to_integer(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(a) => a.to_bits().into(),
         IpAddr::V6(a) => a.to_bits(),
@@ -143,9 +143,11 @@ pub fn number(address: IpAddr) -> u128 {
 }
 
 /// The address at this offset from the start of a range. It can be outside of a small range.
-pub fn nth(range: IpNet, offset: u128) -> IpAddr {
-    let start = number(range.network());
-    range.family().address(start.wrapping_add(offset))
+pub fn nth_address(range: IpNet, offset: u128) -> IpAddr {
+    let start = to_integer(range.network());
+    range
+        .family()
+        .address_from_integer(start.wrapping_add(offset))
 }
 
 /// Whether two ranges have an address in common.
@@ -213,7 +215,7 @@ impl<T: HasIpFamily + Copy> DualStack<T> {
     }
 
     /// Whether there is a value of this family.
-    pub fn has(self, family: IpFamily) -> bool {
+    pub fn has_family(self, family: IpFamily) -> bool {
         self.get(family).is_some()
     }
 
@@ -228,7 +230,7 @@ impl<T: HasIpFamily + Copy> DualStack<T> {
     }
 
     /// Whether these are the values of `earlier` with an added second family.
-    pub fn extends(self, earlier: DualStack<T>) -> bool
+    pub fn adds_second_family_to(self, earlier: DualStack<T>) -> bool
     where
         T: PartialEq,
     {
@@ -308,15 +310,15 @@ mod tests {
     #[test]
     fn only_an_added_second_family_is_an_extension() {
         let (one, both) = (ranges("10.0.0.0/8"), ranges("10.0.0.0/8,fd00::/48"));
-        assert!(both.extends(one));
-        assert!(!one.extends(both) && !both.extends(both));
-        assert!(!ranges("fd00::/48,10.0.0.0/8").extends(one));
-        assert!(!ranges("10.0.0.0/8,fd01::/48").extends(both));
+        assert!(both.adds_second_family_to(one));
+        assert!(!one.adds_second_family_to(both) && !both.adds_second_family_to(both));
+        assert!(!ranges("fd00::/48,10.0.0.0/8").adds_second_family_to(one));
+        assert!(!ranges("10.0.0.0/8,fd01::/48").adds_second_family_to(both));
     }
 
     #[test]
     fn addresses_are_counted_from_the_start_of_a_range() {
-        let tenth = ranges("10.96.0.0/12,fd00::/112").map(|r| nth(r, 10));
+        let tenth = ranges("10.96.0.0/12,fd00::/112").map(|r| nth_address(r, 10));
         assert_eq!(tenth.to_string(), "10.96.0.10,fd00::a");
     }
 }

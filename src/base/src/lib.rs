@@ -6,21 +6,21 @@
 //! Invariants: this crate knows nothing of Kubernetes, of Raft or of any protocol.
 
 pub mod backoff;
-pub mod chain;
 pub mod clock;
-mod compute;
+mod cpu_bound;
+pub mod error_chain;
 pub mod ip;
 pub mod logging;
 pub mod metadata_services;
 pub mod metrics;
-pub mod private;
+pub mod private_dir;
 pub mod tasks;
 pub mod testing;
 
 pub use backoff::Backoff;
-pub use chain::chain;
 pub use clock::{Clock, FakeClock, SystemClock};
-pub use compute::compute;
+pub use cpu_bound::run_cpu_bound;
+pub use error_chain::error_chain;
 pub use ip::{DualStack, HasIpFamily, IpFamily};
 pub use metrics::Metrics;
 pub use tasks::Tasks;

@@ -17,7 +17,7 @@ pub const IPV6: [Ipv6Addr; 2] = [
 ];
 
 /// Whether an address belongs to a metadata service.
-pub fn has(address: IpAddr) -> bool {
+pub fn contains(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(a) => IPV4.contains(&a),
         IpAddr::V6(a) => IPV6.contains(&a),

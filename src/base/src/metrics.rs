@@ -16,7 +16,7 @@ pub struct Metrics(Arc<Mutex<MetricsInner>>);
 struct MetricsInner {
     registry: Registry,
     /// The registered metrics by name.
-    known: HashMap<String, Box<dyn Any + Send>>,
+    by_name: HashMap<String, Box<dyn Any + Send>>,
 }
 
 /// The content type of [`Metrics::encode`].
@@ -31,7 +31,7 @@ impl Metrics {
     /// The name is registered for a metric of another type.
     pub fn register<M: Metric + Clone>(&self, name: &str, help: &str, metric: M) -> M {
         let mut inner = self.0.lock();
-        if let Some(known) = inner.known.get(name) {
+        if let Some(known) = inner.by_name.get(name) {
             return known
                 .downcast_ref::<M>()
                 .unwrap_or_else(|| panic!("the metric {name} is of another type"))
@@ -39,7 +39,7 @@ impl Metrics {
         }
         inner.registry.register(name, help, metric.clone());
         inner
-            .known
+            .by_name
             .insert(name.to_owned(), Box::new(metric.clone()));
         metric
     }

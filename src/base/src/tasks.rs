@@ -19,7 +19,7 @@ const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// A group of supervised tasks. Clones refer to the same group.
 ///
-/// When an essential task exits early or panics, the whole group is cancelled and [`Tasks::failed`] names the task, so that a component
+/// When an essential task exits early or panics, the whole group is cancelled and [`Tasks::failure`] names the task, so that a component
 /// never keeps running with a part missing.
 #[derive(Clone, Debug)]
 pub struct Tasks {
@@ -30,7 +30,7 @@ pub struct Tasks {
 #[derive(Debug, Default)]
 struct TaskSet {
     running: Mutex<JoinMap<TaskKey, ()>>,
-    started: AtomicU64,
+    next_task_number: AtomicU64,
     failure: Mutex<Option<String>>,
 }
 
@@ -75,7 +75,7 @@ impl Tasks {
     ) {
         let (name, inner, token) = (name.into(), self.inner.clone(), self.token.clone());
         let task_name = name.clone();
-        self.start(name, async move {
+        self.spawn_in_group(name, async move {
             let guard = EssentialTaskGuard {
                 name: task_name,
                 inner,
@@ -92,7 +92,7 @@ impl Tasks {
         name: impl Into<String>,
         future: F,
     ) {
-        self.start(name.into(), future);
+        self.spawn_in_group(name.into(), future);
     }
 
     /// Runs a task that is restarted, after a backoff, when it ends or panics before the group is cancelled.
@@ -103,7 +103,7 @@ impl Tasks {
     {
         let (name, token) = (name.into(), self.token.clone());
         let task_name = name.clone();
-        self.start(name, async move {
+        self.spawn_in_group(name, async move {
             let mut backoff = Backoff::new(RESTART_DELAY_INITIAL, RESTART_DELAY_MAX);
             while !token.is_cancelled() {
                 let started = tokio::time::Instant::now();
@@ -125,18 +125,18 @@ impl Tasks {
         });
     }
 
-    fn start<F: Future<Output = ()> + Send + 'static>(&self, name: String, future: F) {
+    fn spawn_in_group<F: Future<Output = ()> + Send + 'static>(&self, name: String, future: F) {
         let mut running = self.inner.running.lock();
         // Ended tasks are removed here, so that the group does not grow with every connection.
         while let Some((key, result)) = running.try_join_next() {
             log_panic(&key, result);
         }
-        let number = self.inner.started.fetch_add(1, Ordering::Relaxed);
+        let number = self.inner.next_task_number.fetch_add(1, Ordering::Relaxed);
         running.spawn(TaskKey { number, name }, future);
     }
 
     /// The name of the essential task that exited early, if any.
-    pub fn failed(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<String> {
         self.inner.failure.lock().clone()
     }
 
@@ -220,7 +220,7 @@ mod tests {
         tasks.spawn("bad", async { panic!("on purpose") });
         tasks.token().cancelled().await;
         tasks.stop().await;
-        assert_eq!(tasks.failed().as_deref(), Some("task bad panicked"));
+        assert_eq!(tasks.failure().as_deref(), Some("task bad panicked"));
     }
 
     #[tokio::test]
@@ -231,16 +231,16 @@ mod tests {
         tokio::task::yield_now().await;
         assert!(!tasks.token().is_cancelled());
         tasks.stop().await;
-        assert_eq!(tasks.failed(), None);
+        assert_eq!(tasks.failure(), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_restarting_task_is_restarted_after_a_panic() {
         let tasks = Tasks::default();
         let runs = Arc::new(AtomicU32::new(0));
-        let (seen, token) = (runs.clone(), tasks.token().clone());
+        let (run_counter, token) = (runs.clone(), tasks.token().clone());
         tasks.spawn_restarting("flaky", move || {
-            let (n, token) = (seen.fetch_add(1, Ordering::SeqCst), token.clone());
+            let (n, token) = (run_counter.fetch_add(1, Ordering::SeqCst), token.clone());
             async move {
                 assert!(n >= 2, "fails twice on purpose");
                 token.cancelled().await;
@@ -250,14 +250,14 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         tasks.stop().await;
-        assert_eq!(tasks.failed(), None);
+        assert_eq!(tasks.failure(), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn no_task_outlives_a_group_that_was_stopped() {
-        let (parent, alive) = (Tasks::default(), Arc::new(()));
+        let (parent, task_references) = (Tasks::default(), Arc::new(()));
         for _ in 0..20 {
-            let (child, held) = (parent.child(), alive.clone());
+            let (child, held) = (parent.child(), task_references.clone());
             child.spawn_restarting("deaf", move || {
                 let held = held.clone();
                 async move {
@@ -268,7 +268,7 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(1)).await;
             child.stop().await;
         }
-        while Arc::strong_count(&alive) > 1 {
+        while Arc::strong_count(&task_references) > 1 {
             tokio::task::yield_now().await;
         }
         assert!(!parent.token().is_cancelled());

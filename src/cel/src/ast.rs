@@ -9,47 +9,47 @@ use crate::types::Type;
 #[derive(Clone, Debug)]
 pub(crate) struct Expr {
     pub(crate) id: u32,
-    pub(crate) at: u32,
+    pub(crate) position: u32,
     pub(crate) height: u16,
     pub(crate) is_constant: bool,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ExprKind,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum ExprKind {
     Literal(Literal),
     Ident(String),
     Select(Box<Select>),
     Call(Box<Call>),
-    List(Vec<Element>),
-    Map(Vec<Entry>),
+    List(Vec<ListElement>),
+    Map(Vec<MapEntry>),
     /// `Name{field: value}`.
     Message(Box<Message>),
     Fold(Box<Fold>),
     Bind(Box<Bind>),
 }
 
-impl Kind {
+impl ExprKind {
     /// The direct subexpressions.
     pub(crate) fn children(&self) -> Vec<&Expr> {
         match self {
-            Kind::Literal(_) | Kind::Ident(_) => Vec::new(),
-            Kind::Message(m) => m.fields.iter().map(|f| &f.value).collect(),
-            Kind::Select(s) => vec![&s.operand],
-            Kind::Call(c) => c.target.iter().chain(&c.args).collect(),
-            Kind::List(items) => items.iter().map(|item| &item.value).collect(),
-            Kind::Map(entries) => entries.iter().flat_map(|e| [&e.key, &e.value]).collect(),
-            Kind::Fold(f) => vec![&f.range, &f.init, &f.condition, &f.step, &f.result],
-            Kind::Bind(b) => vec![&b.value, &b.body],
+            ExprKind::Literal(_) | ExprKind::Ident(_) => Vec::new(),
+            ExprKind::Message(m) => m.fields.iter().map(|f| &f.value).collect(),
+            ExprKind::Select(s) => vec![&s.operand],
+            ExprKind::Call(c) => c.target.iter().chain(&c.args).collect(),
+            ExprKind::List(items) => items.iter().map(|item| &item.value).collect(),
+            ExprKind::Map(entries) => entries.iter().flat_map(|e| [&e.key, &e.value]).collect(),
+            ExprKind::Fold(f) => vec![&f.range, &f.init, &f.condition, &f.step, &f.result],
+            ExprKind::Bind(b) => vec![&b.value, &b.body],
         }
     }
 
     /// Whether the value of this node contains the values of its children.
     pub(crate) fn builds_container(&self) -> bool {
         match self {
-            Kind::List(_) | Kind::Map(_) | Kind::Message(_) => true,
+            ExprKind::List(_) | ExprKind::Map(_) | ExprKind::Message(_) => true,
             // The parser sees `optional.of(x)` as a call of `of` on `optional`; only macros use the qualified name.
-            Kind::Call(c) => matches!(
+            ExprKind::Call(c) => matches!(
                 &*c.function,
                 "of" | "ofNonZeroValue" | "optional.of" | "cel.@mapInsert"
             ),
@@ -71,9 +71,9 @@ impl Kind {
             "uint",
         ];
         let is_constant = match self {
-            Kind::Literal(_) | Kind::Map(_) => true,
-            Kind::List(items) => items.iter().all(|item| !item.optional),
-            Kind::Call(c) => c.target.is_none() && CONVERSIONS.contains(&c.function.as_str()),
+            ExprKind::Literal(_) | ExprKind::Map(_) => true,
+            ExprKind::List(items) => items.iter().all(|item| !item.optional),
+            ExprKind::Call(c) => c.target.is_none() && CONVERSIONS.contains(&c.function.as_str()),
             _ => false,
         };
         is_constant && self.children().iter().all(|child| child.is_constant)
@@ -92,7 +92,7 @@ pub(crate) enum Literal {
 }
 
 impl Literal {
-    pub(crate) fn kind(&self) -> Type {
+    pub(crate) fn value_type(&self) -> Type {
         match self {
             Literal::Null => Type::Null,
             Literal::Bool(_) => Type::Bool,
@@ -110,7 +110,7 @@ impl Literal {
 pub(crate) struct Select {
     pub(crate) operand: Expr,
     pub(crate) field: String,
-    pub(crate) test: bool,
+    pub(crate) is_presence_test: bool,
 }
 
 /// A call of a function or an operator (`_+_`).
@@ -123,14 +123,14 @@ pub(crate) struct Call {
 
 /// An item of a list literal; `?item` is optional.
 #[derive(Clone, Debug)]
-pub(crate) struct Element {
+pub(crate) struct ListElement {
     pub(crate) value: Expr,
     pub(crate) optional: bool,
 }
 
 /// An entry of a map literal; `?key: value` is optional.
 #[derive(Clone, Debug)]
-pub(crate) struct Entry {
+pub(crate) struct MapEntry {
     pub(crate) key: Expr,
     pub(crate) value: Expr,
     pub(crate) optional: bool,
@@ -147,7 +147,7 @@ pub(crate) struct Message {
 #[derive(Clone, Debug)]
 pub(crate) struct MessageField {
     pub(crate) name: String,
-    pub(crate) at: u32,
+    pub(crate) position: u32,
     pub(crate) value: Expr,
     pub(crate) optional: bool,
 }
@@ -162,7 +162,7 @@ pub(crate) struct Fold {
     pub(crate) range: Expr,
     pub(crate) var: String,
     /// With two variables, `var` is the index or key, and this is the value.
-    pub(crate) var2: Option<String>,
+    pub(crate) second_var: Option<String>,
     pub(crate) init: Expr,
     pub(crate) condition: Expr,
     pub(crate) step: Expr,

@@ -69,7 +69,7 @@ pub(crate) const DECISION: &str = "kubernetes.authorization.Decision";
 #[derive(Clone)]
 pub struct Authorization<'a> {
     /// The CEL type name: one of the constants above.
-    pub(crate) kind: &'static str,
+    pub(crate) type_name: &'static str,
     pub(crate) check: AuthorizationCheck,
     pub(crate) decision: AuthorizationDecision,
     pub(crate) authorize: Authorize<'a>,
@@ -77,6 +77,10 @@ pub struct Authorization<'a> {
 
 impl fmt::Debug for Authorization<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}({:?}, {:?})", self.kind, self.check, self.decision)
+        write!(
+            f,
+            "{}({:?}, {:?})",
+            self.type_name, self.check, self.decision
+        )
     }
 }

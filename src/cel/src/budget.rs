@@ -18,7 +18,7 @@ const PATTERNS_MAX: usize = 32;
 
 /// The work that equals one unit of cost. For ordinary expressions, upstream's cost is higher than
 /// the cost of the work.
-const WORK_PER_UNIT: u64 = 8;
+const WORK_PER_COST_UNIT: u64 = 8;
 
 /// The work that is free in each evaluation, so that small expressions cost exactly what they cost
 /// upstream.
@@ -34,7 +34,7 @@ const BYTES_PER_WORK: usize = 16;
 const PATTERN_WORK: usize = 40_000;
 
 /// The maximum total size of the values that an evaluation builds, in bytes.
-const BUILT_BYTES_MAX: usize = 64 << 20;
+const ALLOCATED_BYTES_MAX: usize = 64 << 20;
 
 /// The size of a list item, in bytes.
 const ITEM_BYTES: usize = 32;
@@ -54,7 +54,7 @@ pub(crate) struct Budget<'a> {
     /// Counts expressions, parts of values and pieces of text that were visited.
     work: u64,
     /// The total size of the values built so far, in bytes.
-    built: usize,
+    allocated_bytes: usize,
     nesting: usize,
     /// The constant patterns of the expression.
     constant_patterns: &'a HashMap<String, Regex>,
@@ -67,7 +67,7 @@ impl<'a> Budget<'a> {
             cost: 0,
             cost_max,
             work: 0,
-            built: 0,
+            allocated_bytes: 0,
             nesting: 0,
             constant_patterns,
             patterns: HashMap::new(),
@@ -77,47 +77,47 @@ impl<'a> Budget<'a> {
     /// Adds to the cost, and stops the evaluation above the limit.
     pub(crate) fn charge(&mut self, cost: u64) -> Result<(), EvaluationError> {
         self.cost = self.cost.saturating_add(cost);
-        self.check()
+        self.check_limit()
     }
 
     /// The cost by upstream's tables, or the cost of the work if that is higher.
-    pub(crate) fn total(&self) -> u64 {
+    pub(crate) fn total_cost(&self) -> u64 {
         self.cost
-            .max(self.work.saturating_sub(FREE_WORK) / WORK_PER_UNIT)
+            .max(self.work.saturating_sub(FREE_WORK) / WORK_PER_COST_UNIT)
     }
 
-    fn check(&self) -> Result<(), EvaluationError> {
-        if self.total() > self.cost_max {
+    fn check_limit(&self) -> Result<(), EvaluationError> {
+        if self.total_cost() > self.cost_max {
             return Err(EvaluationError::CostLimit);
         }
         Ok(())
     }
 
     /// Charges for work before it is done.
-    pub(crate) fn visit(&mut self, work: usize) -> Result<(), EvaluationError> {
+    pub(crate) fn charge_work(&mut self, work: usize) -> Result<(), EvaluationError> {
         self.work = self.work.saturating_add(work as u64);
-        self.check()
+        self.check_limit()
     }
 
     /// Charges for text before it is read.
-    pub(crate) fn read(&mut self, bytes: usize) -> Result<(), EvaluationError> {
-        self.visit(bytes / BYTES_PER_WORK)
+    pub(crate) fn charge_read(&mut self, bytes: usize) -> Result<(), EvaluationError> {
+        self.charge_work(bytes / BYTES_PER_WORK)
     }
 
     /// Charges for text or bytes before they are built.
-    pub(crate) fn build(&mut self, bytes: usize) -> Result<(), EvaluationError> {
-        self.built = self.built.saturating_add(bytes);
-        if self.built > BUILT_BYTES_MAX {
+    pub(crate) fn charge_allocation(&mut self, bytes: usize) -> Result<(), EvaluationError> {
+        self.allocated_bytes = self.allocated_bytes.saturating_add(bytes);
+        if self.allocated_bytes > ALLOCATED_BYTES_MAX {
             self.cost = self.cost.max(self.cost_max.saturating_add(1));
             return Err(EvaluationError::CostLimit);
         }
-        self.read(bytes)
+        self.charge_read(bytes)
     }
 
     /// Charges for the items of a list or a map before they are built.
-    pub(crate) fn build_items(&mut self, count: usize) -> Result<(), EvaluationError> {
-        self.visit(count)?;
-        self.build(count.saturating_mul(ITEM_BYTES))
+    pub(crate) fn charge_item_allocation(&mut self, count: usize) -> Result<(), EvaluationError> {
+        self.charge_work(count)?;
+        self.charge_allocation(count.saturating_mul(ITEM_BYTES))
     }
 
     /// Runs a visit of a nested value, one nesting level deeper.
@@ -125,7 +125,7 @@ impl<'a> Budget<'a> {
         &mut self,
         visit: impl FnOnce(&mut Self) -> Result<T, EvaluationError>,
     ) -> Result<T, EvaluationError> {
-        self.visit(PART_WORK)?;
+        self.charge_work(PART_WORK)?;
         if self.nesting >= NESTING_MAX {
             return Err(EvaluationError::new("the value is nested too deeply"));
         }
@@ -136,26 +136,28 @@ impl<'a> Budget<'a> {
     }
 
     /// Charges for all parts of a JSON value before they are read or copied.
-    pub(crate) fn read_json(&mut self, json: &Json) -> Result<(), EvaluationError> {
-        self.visit(1)?;
+    pub(crate) fn charge_json_read(&mut self, json: &Json) -> Result<(), EvaluationError> {
+        self.charge_work(1)?;
         match json {
-            Json::String(text) => self.read(text.len()),
-            Json::Array(items) => items.iter().try_for_each(|item| self.read_json(item)),
+            Json::String(text) => self.charge_read(text.len()),
+            Json::Array(items) => items
+                .iter()
+                .try_for_each(|item| self.charge_json_read(item)),
             Json::Object(entries) => entries.iter().try_for_each(|(key, value)| {
-                self.read(key.len())?;
-                self.read_json(value)
+                self.charge_read(key.len())?;
+                self.charge_json_read(value)
             }),
             _ => Ok(()),
         }
     }
 
     /// Returns the compiled regular expression, from the cache if possible.
-    pub(crate) fn pattern(&mut self, pattern: &str) -> Result<Regex, EvaluationError> {
+    pub(crate) fn compile_pattern(&mut self, pattern: &str) -> Result<Regex, EvaluationError> {
         let known = (self.constant_patterns.get(pattern)).or_else(|| self.patterns.get(pattern));
         if let Some(known) = known {
             return Ok(known.clone());
         }
-        self.visit(PATTERN_WORK)?;
+        self.charge_work(PATTERN_WORK)?;
         let compiled = pattern::compile(pattern).map_err(EvaluationError::new)?;
         if self.patterns.len() < PATTERNS_MAX {
             self.patterns.insert(pattern.to_owned(), compiled.clone());

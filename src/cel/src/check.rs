@@ -5,8 +5,10 @@ use std::collections::{BTreeSet, HashMap};
 
 use regex::Regex;
 
-use crate::ast::{ACCUMULATOR, Call, Element, Entry, Expr, Fold, Kind, Literal, Message, Select};
-use crate::constants::check_constants;
+use crate::ast::{
+    ACCUMULATOR, Call, Expr, ExprKind, Fold, ListElement, Literal, MapEntry, Message, Select,
+};
+use crate::check_literals::check_constants;
 use crate::environment::Environment;
 use crate::error::{CompileError, Errors};
 use crate::messages;
@@ -16,7 +18,7 @@ use crate::types::Type;
 use crate::unify::{Unifier, instantiate, is_too_large};
 
 /// The result of type-checking an expression.
-pub(crate) struct Checked {
+pub(crate) struct CheckResult {
     /// The types of all nodes, by id.
     pub(crate) types: Vec<Type>,
     /// The ids of the overloads that match each call, by node id.
@@ -33,31 +35,31 @@ pub(crate) fn check(
     environment: &Environment,
     source: &str,
     tree: &mut Expr,
-    nodes: u32,
-) -> Result<Checked, CompileError> {
+    node_count: u32,
+) -> Result<CheckResult, CompileError> {
     let mut checker = Checker {
         environment,
         scope: Vec::new(),
-        types: Unifier::default(),
+        unifier: Unifier::default(),
         errors: Errors::default(),
-        found: Checked {
-            types: vec![Type::Dyn; nodes as usize],
-            overloads: vec![Vec::new(); nodes as usize],
+        result: CheckResult {
+            types: vec![Type::Dyn; node_count as usize],
+            overloads: vec![Vec::new(); node_count as usize],
             variables: BTreeSet::new(),
             patterns: HashMap::new(),
         },
     };
     checker.check(tree);
     let Checker {
-        types,
+        unifier: types,
         mut errors,
-        mut found,
+        result: mut found,
         ..
     } = checker;
     for known in &mut found.types {
         *known = types.substitute(known, true);
     }
-    if types.is_exhausted() {
+    if types.is_step_limit_exceeded() {
         errors.add(0, "the types of the expression are too complex");
     }
     if errors.is_empty() {
@@ -68,7 +70,7 @@ pub(crate) fn check(
             &mut errors,
         );
     }
-    errors.result(source, found)
+    errors.into_result(source, found)
 }
 
 struct Checker<'e> {
@@ -76,23 +78,23 @@ struct Checker<'e> {
     /// The variables of loops, the innermost last.
     scope: Vec<(String, Type)>,
     /// Binds type variables. The bool of its `substitute` makes unbound ones `dyn`, as messages and final types need.
-    types: Unifier,
+    unifier: Unifier,
     errors: Errors,
-    found: Checked,
+    result: CheckResult,
 }
 
 impl Checker<'_> {
     fn check(&mut self, expr: &mut Expr) -> Type {
         let mut found = match &mut expr.kind {
-            Kind::Literal(literal) => literal.kind(),
-            Kind::Ident(_) => self.check_name(expr),
-            Kind::Message(message) => self.check_message(expr.at, message),
-            Kind::Select(_) => self.check_select(expr),
-            Kind::Call(_) => self.check_call(expr),
-            Kind::List(items) => self.check_list(items),
-            Kind::Map(entries) => self.check_map(entries),
-            Kind::Fold(fold) => self.check_fold(fold),
-            Kind::Bind(bind) => {
+            ExprKind::Literal(literal) => literal.value_type(),
+            ExprKind::Ident(_) => self.check_name(expr),
+            ExprKind::Message(message) => self.check_message(expr.position, message),
+            ExprKind::Select(_) => self.check_select(expr),
+            ExprKind::Call(_) => self.check_call(expr),
+            ExprKind::List(items) => self.check_list(items),
+            ExprKind::Map(entries) => self.check_map(entries),
+            ExprKind::Fold(fold) => self.check_fold(fold),
+            ExprKind::Bind(bind) => {
                 let value = self.check(&mut bind.value);
                 self.scope.push((bind.name.clone(), value));
                 let body = self.check(&mut bind.body);
@@ -102,70 +104,72 @@ impl Checker<'_> {
         };
         if is_too_large(&found) {
             self.errors
-                .add(expr.at, "the type of the expression is too complex");
+                .add(expr.position, "the type of the expression is too complex");
             found = Type::Error;
         }
-        self.found.types[expr.id as usize] = found.clone();
+        self.result.types[expr.id as usize] = found.clone();
         found
     }
 
     /// The type of the loop variable with this name, if any.
-    fn local(&self, name: &str) -> Option<&Type> {
+    fn local_variable_type(&self, name: &str) -> Option<&Type> {
         let mut scope = self.scope.iter().rev();
         scope.find(|(n, _)| n == name).map(|(_, t)| t)
     }
 
-    fn global(&mut self, name: &str) -> Option<Type> {
+    fn global_name_type(&mut self, name: &str) -> Option<Type> {
         let name = name.strip_prefix('.').unwrap_or(name);
         if let Some(declaration) = self.environment.variable(name) {
-            self.found.variables.insert(name.to_owned());
-            return Some(declaration.kind.clone());
+            self.result.variables.insert(name.to_owned());
+            return Some(declaration.value_type.clone());
         }
-        let message = || messages::named(name).filter(|_| self.environment.allows_patch_types);
-        Type::named(name)
+        let message =
+            || messages::message_type(name).filter(|_| self.environment.allows_patch_types);
+        Type::from_name(name)
             .or_else(message)
             .map(|t| Type::Type(t.into()))
     }
 
-    fn undeclared(&mut self, at: u32, name: &str) -> Type {
+    fn report_undeclared(&mut self, position: u32, name: &str) -> Type {
         let message = format!("undeclared reference to '{name}' (in container '')");
-        self.errors.add(at, message);
+        self.errors.add(position, message);
         Type::Error
     }
 
     fn check_name(&mut self, expr: &mut Expr) -> Type {
-        let Kind::Ident(name) = &expr.kind else {
+        let ExprKind::Ident(name) = &expr.kind else {
             return Type::Error;
         };
-        if let Some(local) = self.local(name) {
+        if let Some(local) = self.local_variable_type(name) {
             return local.clone();
         }
         let name = name.clone();
-        match self.global(&name) {
+        match self.global_name_type(&name) {
             Some(found) => found,
-            None => self.undeclared(expr.at, &name),
+            None => self.report_undeclared(expr.position, &name),
         }
     }
 
-    fn check_message(&mut self, at: u32, message: &mut Message) -> Type {
-        let known = messages::named(&message.name).filter(|_| self.environment.allows_patch_types);
+    fn check_message(&mut self, position: u32, message: &mut Message) -> Type {
+        let known =
+            messages::message_type(&message.name).filter(|_| self.environment.allows_patch_types);
         let Some(kind) = known else {
-            return self.undeclared(at, &message.name);
+            return self.report_undeclared(position, &message.name);
         };
         for field in &mut message.fields {
             let found = self.check(&mut field.value);
-            let found = self.unwrap_optional(found, field.optional, field.value.at);
-            let Some(expected) = messages::field(&message.name, &field.name) else {
+            let found = self.unwrap_optional(found, field.optional, field.value.position);
+            let Some(expected) = messages::field_type(&message.name, &field.name) else {
                 let problem = format!("undefined field '{}'", field.name);
-                self.errors.add(field.at, problem);
+                self.errors.add(field.position, problem);
                 continue;
             };
-            if !self.types.assign(&expected, &found) {
-                let (name, found) = (&field.name, self.types.substitute(&found, true));
+            if !self.unifier.try_assign(&expected, &found) {
+                let (name, found) = (&field.name, self.unifier.substitute(&found, true));
                 let problem = format!(
                     "expected type of field '{name}' is '{expected}' but provided type is '{found}'"
                 );
-                self.errors.add(field.at, problem);
+                self.errors.add(field.position, problem);
             }
         }
         kind
@@ -174,28 +178,34 @@ impl Checker<'_> {
     fn check_select(&mut self, expr: &mut Expr) -> Type {
         if let Some(name) = qualified_name(expr) {
             let root = name.split('.').next().unwrap_or("");
-            if self.local(root).is_none()
-                && let Some(found) = self.global(&name)
+            if self.local_variable_type(root).is_none()
+                && let Some(found) = self.global_name_type(&name)
             {
-                expr.kind = Kind::Ident(name);
+                expr.kind = ExprKind::Ident(name);
                 return found;
             }
         }
-        let Kind::Select(select) = &mut expr.kind else {
+        let ExprKind::Select(select) = &mut expr.kind else {
             return Type::Error;
         };
         let Select {
             operand,
             field,
-            test,
+            is_presence_test: test,
         } = &mut **select;
-        let found = self.check_field(expr.at, operand, field, false);
+        let found = self.check_field(expr.position, operand, field, false);
         if *test { Type::Bool } else { found }
     }
 
-    fn check_field(&mut self, at: u32, operand: &mut Expr, field: &str, optional: bool) -> Type {
+    fn check_field(
+        &mut self,
+        position: u32,
+        operand: &mut Expr,
+        field: &str,
+        optional: bool,
+    ) -> Type {
         let operand = self.check(operand);
-        let mut target = self.types.substitute(&operand, false);
+        let mut target = self.unifier.substitute(&operand, false);
         let mut optional = optional;
         if let Type::Optional(inner) = &target {
             optional = true;
@@ -204,26 +214,26 @@ impl Checker<'_> {
         let found = match &target {
             Type::Map(types) => types.1.clone(),
             Type::Object(object) => match object.field(field) {
-                Some(field) => field.declaration.kind.clone(),
-                None => self.undefined(at, field),
+                Some(field) => field.declaration.value_type.clone(),
+                None => self.report_undefined_field(position, field),
             },
-            Type::Message(message) => match messages::field(message, field) {
+            Type::Message(message) => match messages::field_type(message, field) {
                 Some(found) => found,
-                None => self.undefined(at, field),
+                None => self.report_undefined_field(position, field),
             },
-            Type::Opaque(_) => self.undefined(at, field),
+            Type::Opaque(_) => self.report_undefined_field(position, field),
             Type::Variable(_) => {
-                self.types.assign(&Type::Dyn, &target);
+                self.unifier.try_assign(&Type::Dyn, &target);
                 Type::Dyn
             }
             Type::Dyn | Type::Error => Type::Dyn,
             _ => {
                 let message = format!("type '{target}' does not support field selection");
-                self.errors.add(at, message);
+                self.errors.add(position, message);
                 Type::Dyn
             }
         };
-        let found = self.types.substitute(&found, false);
+        let found = self.unifier.substitute(&found, false);
         if optional {
             Type::optional(found)
         } else {
@@ -231,19 +241,20 @@ impl Checker<'_> {
         }
     }
 
-    fn undefined(&mut self, at: u32, field: &str) -> Type {
-        self.errors.add(at, format!("undefined field '{field}'"));
+    fn report_undefined_field(&mut self, position: u32, field: &str) -> Type {
+        self.errors
+            .add(position, format!("undefined field '{field}'"));
         Type::Error
     }
 
     fn check_call(&mut self, expr: &mut Expr) -> Type {
-        let (id, at) = (expr.id, expr.at);
-        let Kind::Call(call) = &mut expr.kind else {
+        let (id, position) = (expr.id, expr.position);
+        let ExprKind::Call(call) = &mut expr.kind else {
             return Type::Error;
         };
         if call.function == "_?._" {
-            self.found.overloads[id as usize].push("select_optional_field");
-            return self.check_optional_select(at, call);
+            self.result.overloads[id as usize].push("select_optional_field");
+            return self.check_optional_select(position, call);
         }
         let mut args: Vec<Type> = call.args.iter_mut().map(|a| self.check(a)).collect();
         if let Some(target) = &mut call.target {
@@ -261,26 +272,26 @@ impl Checker<'_> {
         let is_declared =
             self.environment.allows_patch_types || call.function != messages::ESCAPE_KEY;
         let Some(candidates) = signatures(&call.function).filter(|_| is_declared) else {
-            return self.undeclared(at, &call.function);
+            return self.report_undeclared(position, &call.function);
         };
         if matches!(call.function.as_str(), "_&&_" | "_||_") {
-            self.found.overloads[id as usize].push(&candidates[0].id);
+            self.result.overloads[id as usize].push(&candidates[0].id);
             return self.check_logical(call, &args);
         }
         let is_member = call.target.is_some();
-        match self.resolve(id, candidates, is_member, &args) {
+        match self.resolve_overloads(id, candidates, is_member, &args) {
             Some(found) => found,
-            None => self.no_overload(at, &call.function, is_member, &args),
+            None => self.report_no_overload(position, &call.function, is_member, &args),
         }
     }
 
     fn check_logical(&mut self, call: &Call, args: &[Type]) -> Type {
         let mut found = Type::Bool;
-        for (arg, known) in call.args.iter().zip(args) {
-            if !self.types.assign(known, &Type::Bool) {
-                let known = self.types.substitute(known, true);
-                let message = format!("expected type 'bool' but found '{known}'");
-                self.errors.add(arg.at, message);
+        for (arg, arg_type) in call.args.iter().zip(args) {
+            if !self.unifier.try_assign(arg_type, &Type::Bool) {
+                let arg_type = self.unifier.substitute(arg_type, true);
+                let message = format!("expected type 'bool' but found '{arg_type}'");
+                self.errors.add(arg.position, message);
                 found = Type::Error;
             }
         }
@@ -288,7 +299,7 @@ impl Checker<'_> {
     }
 
     /// The result type of the matching overloads; dynamic if they differ.
-    fn resolve(
+    fn resolve_overloads(
         &mut self,
         id: u32,
         candidates: &'static [Signature],
@@ -300,18 +311,18 @@ impl Checker<'_> {
             if signature.args.len() != args.len() {
                 continue;
             }
-            let first_variable = self.types.variables(signature.variables);
-            let wanted = signature
+            let first_variable = self.unifier.new_variables(signature.type_variable_count);
+            let parameter_types = signature
                 .args
                 .iter()
                 .map(|t| instantiate(t, first_variable));
-            let wanted: Vec<Type> = wanted.collect();
-            if !self.types.assign_all(args, &wanted) {
+            let parameter_types: Vec<Type> = parameter_types.collect();
+            if !self.unifier.try_assign_all(args, &parameter_types) {
                 continue;
             }
-            self.found.overloads[id as usize].push(&signature.id);
+            self.result.overloads[id as usize].push(&signature.id);
             let found = instantiate(&signature.result, first_variable);
-            let found = self.types.substitute(&found, false);
+            let found = self.unifier.substitute(&found, false);
             result = Some(match result {
                 None => found,
                 Some(earlier) if earlier == found => earlier,
@@ -321,8 +332,14 @@ impl Checker<'_> {
         result
     }
 
-    fn no_overload(&mut self, at: u32, function: &str, is_member: bool, args: &[Type]) -> Type {
-        let args = args.iter().map(|t| self.types.substitute(t, true));
+    fn report_no_overload(
+        &mut self,
+        position: u32,
+        function: &str,
+        is_member: bool,
+        args: &[Type],
+    ) -> Type {
+        let args = args.iter().map(|t| self.unifier.substitute(t, true));
         let mut args: Vec<String> = args.map(|t| t.to_string()).collect();
         let receiver = if is_member && !args.is_empty() {
             format!("{}.", args.remove(0))
@@ -331,68 +348,68 @@ impl Checker<'_> {
         };
         let signature = format!("{receiver}({})", args.join(", "));
         self.errors.add(
-            at,
+            position,
             format!("found no matching overload for '{function}' applied to '{signature}'"),
         );
         Type::Error
     }
 
-    fn check_optional_select(&mut self, at: u32, call: &mut Call) -> Type {
+    fn check_optional_select(&mut self, position: u32, call: &mut Call) -> Type {
         let [operand, field] = &mut call.args[..] else {
             return Type::Error;
         };
-        let Kind::Literal(Literal::String(name)) = &field.kind else {
+        let ExprKind::Literal(Literal::String(name)) = &field.kind else {
             return Type::Error;
         };
-        self.check_field(at, operand, name, true)
+        self.check_field(position, operand, name, true)
     }
 
-    fn check_list(&mut self, items: &mut [Element]) -> Type {
+    fn check_list(&mut self, items: &mut [ListElement]) -> Type {
         let mut common = None;
         for item in items {
             let found = self.check(&mut item.value);
-            let found = self.unwrap_optional(found, item.optional, item.value.at);
-            common = Some(self.join(common, found));
+            let found = self.unwrap_optional(found, item.optional, item.value.position);
+            common = Some(self.common_type(common, found));
         }
-        Type::list(common.unwrap_or_else(|| self.types.variable()))
+        Type::list(common.unwrap_or_else(|| self.unifier.new_variable()))
     }
 
-    fn check_map(&mut self, entries: &mut [Entry]) -> Type {
+    fn check_map(&mut self, entries: &mut [MapEntry]) -> Type {
         let (mut keys, mut values) = (None, None);
         for entry in entries {
             let key = self.check(&mut entry.key);
-            keys = Some(self.join(keys, key));
+            keys = Some(self.common_type(keys, key));
             let found = self.check(&mut entry.value);
-            let found = self.unwrap_optional(found, entry.optional, entry.value.at);
-            values = Some(self.join(values, found));
+            let found = self.unwrap_optional(found, entry.optional, entry.value.position);
+            values = Some(self.common_type(values, found));
         }
         match (keys, values) {
             (Some(key), Some(value)) => Type::map(key, value),
-            _ => Type::map(self.types.variable(), self.types.variable()),
+            _ => Type::map(self.unifier.new_variable(), self.unifier.new_variable()),
         }
     }
 
-    fn unwrap_optional(&mut self, found: Type, is_optional: bool, at: u32) -> Type {
+    fn unwrap_optional(&mut self, found: Type, is_optional: bool, position: u32) -> Type {
         match &found {
             _ if !is_optional => found,
             Type::Optional(inner) => (**inner).clone(),
             Type::Dyn | Type::Error => found,
             _ => {
                 let message = format!("expected type 'optional_type({found})' but found '{found}'");
-                self.errors.add(at, message);
+                self.errors.add(position, message);
                 found
             }
         }
     }
 
     /// The common type of the items of a literal, dynamic if there is none.
-    fn join(&mut self, common: Option<Type>, found: Type) -> Type {
+    fn common_type(&mut self, common: Option<Type>, found: Type) -> Type {
         let Some(common) = common else {
             return found;
         };
-        if !self.types.assign(&common, &found) {
+        if !self.unifier.try_assign(&common, &found) {
             Type::Dyn
-        } else if self.types.is_more_general(&common, &found) {
+        } else if self.unifier.is_more_general(&common, &found) {
             common
         } else {
             found
@@ -401,20 +418,20 @@ impl Checker<'_> {
 
     fn check_fold(&mut self, fold: &mut Fold) -> Type {
         let range = self.check(&mut fold.range);
-        let range = self.types.substitute(&range, false);
+        let range = self.unifier.substitute(&range, false);
         let accumulator = self.check(&mut fold.init);
         let (first, second) = match &range {
-            Type::List(item) if fold.var2.is_some() => (Type::Int, (**item).clone()),
+            Type::List(item) if fold.second_var.is_some() => (Type::Int, (**item).clone()),
             Type::List(item) => ((**item).clone(), Type::Error),
             Type::Map(types) => (types.0.clone(), types.1.clone()),
             Type::Dyn | Type::Error | Type::Variable(_) => {
-                self.types.assign(&Type::Dyn, &range);
+                self.unifier.try_assign(&Type::Dyn, &range);
                 (Type::Dyn, Type::Dyn)
             }
             _ => {
                 let problem = "cannot be range of a comprehension (must be list, map, or dynamic)";
                 let message = format!("expression of type '{range}' {problem}");
-                self.errors.add(fold.range.at, message);
+                self.errors.add(fold.range.position, message);
                 (Type::Error, Type::Error)
             }
         };
@@ -422,27 +439,27 @@ impl Checker<'_> {
         self.scope
             .push((ACCUMULATOR.to_owned(), accumulator.clone()));
         self.scope.push((fold.var.clone(), first));
-        if let Some(var2) = &fold.var2 {
+        if let Some(var2) = &fold.second_var {
             self.scope.push((var2.clone(), second));
         }
         let condition = self.check(&mut fold.condition);
-        self.expect(&fold.condition, &condition, &Type::Bool);
+        self.expect_type(&fold.condition, &condition, &Type::Bool);
         let step = self.check(&mut fold.step);
-        self.expect(&fold.step, &step, &accumulator);
+        self.expect_type(&fold.step, &step, &accumulator);
         self.scope.truncate(depth + 1);
         let result = self.check(&mut fold.result);
         self.scope.truncate(depth);
-        self.types.substitute(&result, false)
+        self.unifier.substitute(&result, false)
     }
 
-    fn expect(&mut self, expr: &Expr, found: &Type, expected: &Type) {
-        if !self.types.assign(expected, found) {
+    fn expect_type(&mut self, expr: &Expr, found: &Type, expected: &Type) {
+        if !self.unifier.try_assign(expected, found) {
             let (expected, found) = (
-                self.types.substitute(expected, true),
-                self.types.substitute(found, true),
+                self.unifier.substitute(expected, true),
+                self.unifier.substitute(found, true),
             );
             let message = format!("expected type '{expected}' but found '{found}'");
-            self.errors.add(expr.at, message);
+            self.errors.add(expr.position, message);
         }
     }
 }

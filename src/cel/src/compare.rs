@@ -16,15 +16,15 @@ pub(crate) fn equal<'a>(
     a: &Value<'a>,
     b: &Value<'a>,
 ) -> Result<bool, EvaluationError> {
-    budget.nested(|budget| equal_parts(budget, a, b))
+    budget.nested(|budget| equal_contents(budget, a, b))
 }
 
-fn equal_parts<'a>(
+fn equal_contents<'a>(
     budget: &mut Budget<'_>,
     a: &Value<'a>,
     b: &Value<'a>,
 ) -> Result<bool, EvaluationError> {
-    budget.read(a.text_bytes().min(b.text_bytes()))?;
+    budget.charge_read(a.text_bytes().min(b.text_bytes()))?;
     Ok(match (a, b) {
         (Value::Null, Value::Null) => true,
         (Value::Bool(a), Value::Bool(b)) => a == b,
@@ -42,7 +42,9 @@ fn equal_parts<'a>(
             a.name == b.name && equal_fields(budget, &a.fields, &b.fields)?
         }
         (Value::Json(a), Value::Json(b)) if std::ptr::eq(a.json, b.json) => true,
-        (Value::Json(a), Value::Json(b)) if a.object().is_some() => equal_objects(budget, *a, *b)?,
+        (Value::Json(a), Value::Json(b)) if a.as_declared_object().is_some() => {
+            equal_objects(budget, *a, *b)?
+        }
         (Value::Int(_) | Value::Uint(_) | Value::Double(_), _) => {
             order_numbers(a, b) == Some(Ordering::Equal)
         }
@@ -81,8 +83,8 @@ fn equal_lists<'a>(
         kind => kind,
     };
     if *kind != ListKind::Atomic {
-        let items_of_a = by_identity(budget, a, kind)?;
-        for (identity, item) in by_identity(budget, b, kind)? {
+        let items_of_a = items_by_identity(budget, a, kind)?;
+        for (identity, item) in items_by_identity(budget, b, kind)? {
             match items_of_a.get(&identity) {
                 Some(counterpart) if equal(budget, counterpart, &item)? => {}
                 _ => return Ok(false),
@@ -101,31 +103,34 @@ fn equal_lists<'a>(
     Ok(true)
 }
 
-fn by_identity<'a>(
+fn items_by_identity<'a>(
     budget: &mut Budget<'_>,
     list: &Value<'a>,
     kind: &ListKind,
 ) -> Result<BTreeMap<String, Value<'a>>, EvaluationError> {
     let items = list.items(budget)?.into_iter();
     items
-        .map(|item| Ok((identity(budget, &item, kind)?, item)))
+        .map(|item| Ok((item_identity(budget, &item, kind)?, item)))
         .collect()
 }
 
 /// The identity of an item in a list of type `set` or `map`: its value or its keys.
-pub(crate) fn identity(
+pub(crate) fn item_identity(
     budget: &mut Budget<'_>,
     item: &Value<'_>,
     kind: &ListKind,
 ) -> Result<String, EvaluationError> {
     let ListKind::Map(keys) = kind else {
-        return Ok(item.json(budget)?.unwrap_or_default().to_string());
+        return Ok(item
+            .to_json_with_budget(budget)?
+            .unwrap_or_default()
+            .to_string());
     };
     let converted;
     let json = match item {
         Value::Json(JsonValue { json, .. }) => Some(*json),
         item => {
-            converted = item.json(budget)?;
+            converted = item.to_json_with_budget(budget)?;
             converted.as_ref()
         }
     };
@@ -136,7 +141,7 @@ pub(crate) fn identity(
         }
         let value = json.and_then(|json| json.get(key));
         let value = value.unwrap_or(&serde_json::Value::Null);
-        budget.read_json(value)?;
+        budget.charge_json_read(value)?;
         identity.push_str(&value.to_string());
     }
     Ok(identity)
@@ -149,18 +154,19 @@ fn equal_objects<'a>(
     a: JsonValue<'a>,
     b: JsonValue<'a>,
 ) -> Result<bool, EvaluationError> {
-    let (Some((object, fields)), Some(others)) = (a.object(), b.json.as_object()) else {
+    let (Some((object, fields)), Some(others)) = (a.as_declared_object(), b.json.as_object())
+    else {
         return Ok(false);
     };
     if fields.len() != others.len() {
         return Ok(false);
     }
     for (key, value) in fields {
-        budget.visit(1)?;
+        budget.charge_work(1)?;
         let other = others.get(key);
-        let same = match object.field_of_key(key) {
+        let same = match object.field_by_json_key(key) {
             None => {
-                budget.read_json(value)?;
+                budget.charge_json_read(value)?;
                 other.is_none_or(|other| value == other)
             }
             Some(_) if value.is_null() => other.is_none_or(serde_json::Value::is_null),
@@ -189,7 +195,7 @@ fn equal_maps<'a>(
         return Ok(false);
     }
     for key in a.keys(budget)? {
-        budget.read(key.text_bytes())?;
+        budget.charge_read(key.text_bytes())?;
         let same = match (a.get(&key), b.get(&key)) {
             (Some(a), Some(b)) => equal(budget, &a?, &b?)?,
             _ => false,

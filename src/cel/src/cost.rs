@@ -5,14 +5,14 @@ use crate::error::EvaluationError;
 use crate::opaque::Opaque;
 use crate::value::Value;
 
-pub(crate) const LIST_BASE: u64 = 10;
-pub(crate) const MAP_BASE: u64 = 30;
-pub(crate) const MESSAGE_BASE: u64 = 40;
+pub(crate) const LIST_BASE_COST: u64 = 10;
+pub(crate) const MAP_BASE_COST: u64 = 30;
+pub(crate) const MESSAGE_BASE_COST: u64 = 40;
 pub(crate) const STRING_FACTOR: f64 = 0.1;
 pub(crate) const PATTERN_FACTOR: f64 = 0.25;
 
 /// The cost of an authorization check. The callers' usual cost limit of 1,000,000 allows two checks in one expression.
-pub(crate) const AUTHORIZATION: u64 = 350_000;
+pub(crate) const AUTHORIZATION_COST: u64 = 350_000;
 
 /// The size of a value; 1 for values without a size.
 fn size(value: &Value<'_>) -> u64 {
@@ -27,7 +27,7 @@ pub(crate) fn scaled(size: u64, factor: f64) -> u64 {
     (size as f64 * factor).ceil() as u64
 }
 
-fn traversal(budget: &mut Budget<'_>, value: &Value<'_>) -> Result<u64, EvaluationError> {
+fn traversal_cost(budget: &mut Budget<'_>, value: &Value<'_>) -> Result<u64, EvaluationError> {
     budget.nested(|budget| {
         let size = match value {
             Value::String(text) => text.len(),
@@ -36,7 +36,7 @@ fn traversal(budget: &mut Budget<'_>, value: &Value<'_>) -> Result<u64, Evaluati
                 let mut cost: u64 = 0;
                 for index in 0..list.size().unwrap_or(0) {
                     if let Some(Ok(item)) = list.item(index) {
-                        cost = cost.saturating_add(traversal(budget, &item)?);
+                        cost = cost.saturating_add(traversal_cost(budget, &item)?);
                     }
                 }
                 return Ok(cost);
@@ -48,7 +48,7 @@ fn traversal(budget: &mut Budget<'_>, value: &Value<'_>) -> Result<u64, Evaluati
 }
 
 /// The cost of the string that `join` builds, with a separator of this size.
-fn joined(
+fn join_cost(
     budget: &mut Budget<'_>,
     list: &Value<'_>,
     separator: u64,
@@ -56,8 +56,8 @@ fn joined(
     let mut length: u64 = 0;
     for index in 0..list.size().unwrap_or(0) {
         if let Some(Ok(item)) = list.item(index) {
-            budget.visit(1)?;
-            budget.read(item.text_bytes())?;
+            budget.charge_work(1)?;
+            budget.charge_read(item.text_bytes())?;
             length = length.saturating_add(size(&item) + separator);
         }
     }
@@ -78,38 +78,38 @@ pub(crate) fn comparison(a: &Value<'_>, b: &Value<'_>) -> u64 {
     scaled(smaller, STRING_FACTOR)
 }
 
-fn matching(text: u64, pattern: u64) -> u64 {
+fn regex_match_cost(text: u64, pattern: u64) -> u64 {
     scaled(text + 1, STRING_FACTOR) * scaled(pattern, PATTERN_FACTOR)
 }
 
 /// The cost of comparing all items of a list with each other.
-fn self_comparison(list: Option<&Value<'_>>) -> u64 {
+fn pairwise_comparison_cost(list: Option<&Value<'_>>) -> u64 {
     let Some(list) = list else {
         return 1;
     };
     let is_text = matches!(list.item(0), Some(Ok(Value::String(_) | Value::Bytes(_))));
     let factor = if is_text { 2.0 + STRING_FACTOR } else { 2.0 };
     let pairs = size(list).saturating_mul(size(list));
-    (pairs as f64 * factor) as u64 + 1 + LIST_BASE
+    (pairs as f64 * factor) as u64 + 1 + LIST_BASE_COST
 }
 
 /// The cost of a call, computed before the call runs.
-pub(crate) fn before(
+pub(crate) fn call_cost(
     budget: &mut Budget<'_>,
     function: &str,
     args: &[Value<'_>],
 ) -> Result<u64, EvaluationError> {
     match (function, args) {
         ("isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf", [target, ..]) => {
-            traversal(budget, target)
+            traversal_cost(budget, target)
         }
-        ("join", [list, rest @ ..]) => joined(budget, list, rest.first().map_or(0, size)),
-        _ => Ok(by_sizes(function, args)),
+        ("join", [list, rest @ ..]) => join_cost(budget, list, rest.first().map_or(0, size)),
+        _ => Ok(cost_from_argument_sizes(function, args)),
     }
 }
 
 /// The cost of a call whose cost depends only on the sizes of its arguments.
-fn by_sizes(function: &str, args: &[Value<'_>]) -> u64 {
+fn cost_from_argument_sizes(function: &str, args: &[Value<'_>]) -> u64 {
     let arg_size = |index: usize| args.get(index).map_or(1, size);
     match function {
         "url"
@@ -137,9 +137,9 @@ fn by_sizes(function: &str, args: &[Value<'_>]) -> u64 {
             Some(Value::Opaque(_)) => 1,
             _ => scaled(arg_size(0), STRING_FACTOR),
         },
-        "check" => AUTHORIZATION,
+        "check" => AUTHORIZATION_COST,
         "replace" | "split" | "ip.isCanonical" => scaled(arg_size(0), 2.0 * STRING_FACTOR),
-        "find" | "findAll" | "matches" => matching(arg_size(0), arg_size(1)),
+        "find" | "findAll" | "matches" => regex_match_cost(arg_size(0), arg_size(1)),
         "contains" => scaled(arg_size(0), STRING_FACTOR) * scaled(arg_size(1), STRING_FACTOR),
         "containsIP" | "containsCIDR" => {
             let parse_cost = match args.get(1) {
@@ -152,7 +152,7 @@ fn by_sizes(function: &str, args: &[Value<'_>]) -> u64 {
         }
         "validate" => match args.first() {
             Some(Value::Opaque(opaque)) => match &**opaque {
-                Opaque::Format(format) => matching(arg_size(1), format.pattern_length()),
+                Opaque::Format(format) => regex_match_cost(arg_size(1), format.pattern_length()),
                 _ => 1,
             },
             _ => 1,
@@ -163,12 +163,12 @@ fn by_sizes(function: &str, args: &[Value<'_>]) -> u64 {
         },
         "sets.contains" | "sets.intersects" => 1 + arg_size(0) * arg_size(1),
         "sets.equivalent" => 1 + 2 * arg_size(0) * arg_size(1),
-        "distinct" | "sort" => self_comparison(args.first()),
-        "@sortByAssociatedKeys" => self_comparison(args.get(1)),
-        "reverse" => 1 + LIST_BASE + arg_size(0),
+        "distinct" | "sort" => pairwise_comparison_cost(args.first()),
+        "@sortByAssociatedKeys" => pairwise_comparison_cost(args.get(1)),
+        "reverse" => 1 + LIST_BASE_COST + arg_size(0),
         "slice" => match args {
             [_, Value::Int(start), Value::Int(end)] => {
-                1 + LIST_BASE + u64::try_from(end.saturating_sub(*start)).unwrap_or(0)
+                1 + LIST_BASE_COST + u64::try_from(end.saturating_sub(*start)).unwrap_or(0)
             }
             _ => 1,
         },
@@ -177,11 +177,11 @@ fn by_sizes(function: &str, args: &[Value<'_>]) -> u64 {
                 Some(Value::Int(depth)) => u64::try_from(*depth).unwrap_or(0),
                 _ => 1,
             };
-            (1 + LIST_BASE).saturating_add(depth.saturating_mul(arg_size(0)))
+            (1 + LIST_BASE_COST).saturating_add(depth.saturating_mul(arg_size(0)))
         }
         "lists.range" => match args.first() {
             Some(Value::Int(count)) => {
-                (1 + LIST_BASE).saturating_add(u64::try_from(*count).unwrap_or(0))
+                (1 + LIST_BASE_COST).saturating_add(u64::try_from(*count).unwrap_or(0))
             }
             _ => 1,
         },

@@ -23,21 +23,21 @@ const ATTRIBUTE_BYTES_MAX: u64 = 64;
 /// keeps hundreds of them compiled.
 const PATTERNS_BYTES_MAX: usize = 512 << 10;
 
-static DEVICE: LazyLock<Arc<Declaration>> = LazyLock::new(|| {
+static DEVICE_DECLARATION: LazyLock<Arc<Declaration>> = LazyLock::new(|| {
     let bounded = |kind, elements_max, decoding| Declaration {
         elements_max,
         decoding,
-        ..Declaration::of(kind)
+        ..Declaration::of_type(kind)
     };
     let map = |value: Declaration, decoding| {
-        let kind = Type::map(Type::String, value.kind.clone());
+        let kind = Type::map(Type::String, value.value_type.clone());
         Declaration {
             element: Some(Arc::new(value)),
             ..bounded(kind, ENTRIES_MAX, decoding)
         }
     };
     let domains = |value| map(map(value, Decoding::ByType), Decoding::EmptyByDefault);
-    let attribute = bounded(Type::Dyn, ATTRIBUTE_BYTES_MAX, Decoding::Attribute);
+    let attribute = bounded(Type::Dyn, ATTRIBUTE_BYTES_MAX, Decoding::DeviceAttribute);
     let quantity = bounded(Type::Opaque("kubernetes.Quantity"), 1, Decoding::Quantity);
     let fields = [
         (
@@ -53,10 +53,16 @@ static DEVICE: LazyLock<Arc<Declaration>> = LazyLock::new(|| {
     ];
     let fields = fields.map(|(name, declaration)| {
         let key = name.to_owned();
-        (key.clone(), Field { key, declaration })
+        (
+            key.clone(),
+            Field {
+                json_key: key,
+                declaration,
+            },
+        )
     });
     let object = Object::new("kubernetes.DRADevice", fields.into());
-    Arc::new(Declaration::of(Type::Object(Arc::new(object))))
+    Arc::new(Declaration::of_type(Type::Object(Arc::new(object))))
 });
 
 /// Whether a string is a semantic version, as version attributes require
@@ -104,7 +110,8 @@ impl DeviceSelector {
     /// # Errors
     /// Upstream's message if the expression is invalid or its result is not a bool.
     pub fn compile(expression: &str) -> Result<DeviceSelector, String> {
-        let mut environment = Environment::new().with(DEVICE_VARIABLE, DEVICE.clone());
+        let mut environment =
+            Environment::new().with_variable(DEVICE_VARIABLE, DEVICE_DECLARATION.clone());
         environment.allows_bind_macro = true;
         environment.pattern_bytes_max = Some(PATTERNS_BYTES_MAX);
         let program = Program::compile(&environment, expression);
@@ -119,7 +126,7 @@ impl DeviceSelector {
 
     /// Whether the worst-case cost is above [`DeviceSelector::COST_MAX`].
     pub fn is_too_complex(&self) -> bool {
-        self.0.cost_max() > DeviceSelector::COST_MAX
+        self.0.estimated_cost_max() > DeviceSelector::COST_MAX
     }
 
     /// Evaluates the selector for a device, and returns the result and the cost. The evaluation
@@ -129,7 +136,7 @@ impl DeviceSelector {
         device: &SelectableDevice,
         cost_max: u64,
     ) -> (Result<bool, EvaluationError>, u64) {
-        let declaration: &Declaration = &DEVICE;
+        let declaration: &Declaration = &DEVICE_DECLARATION;
         let resolve = |name: &str| {
             (name == DEVICE_VARIABLE).then(|| Value::from_json(&device.0, declaration))
         };

@@ -26,7 +26,11 @@ impl Environment {
 
     /// Declares a variable. Its name can have dots, as `variables.replicas` of a policy.
     #[must_use]
-    pub fn with(mut self, name: &str, declaration: impl Into<Arc<Declaration>>) -> Environment {
+    pub fn with_variable(
+        mut self,
+        name: &str,
+        declaration: impl Into<Arc<Declaration>>,
+    ) -> Environment {
         self.declare(name, declaration);
         self
     }

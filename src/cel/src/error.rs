@@ -66,10 +66,10 @@ pub(crate) struct Errors {
 
 impl Errors {
     /// Adds an error at a position, in characters.
-    pub(crate) fn add(&mut self, at: u32, message: impl Into<String>) {
+    pub(crate) fn add(&mut self, position: u32, message: impl Into<String>) {
         self.count += 1;
         if self.list.len() < ERRORS_MAX {
-            self.list.push((at, message.into()));
+            self.list.push((position, message.into()));
         }
     }
 
@@ -78,13 +78,13 @@ impl Errors {
     }
 
     /// Returns `value` if no error was collected.
-    pub(crate) fn result<T>(mut self, source: &str, value: T) -> Result<T, CompileError> {
+    pub(crate) fn into_result<T>(mut self, source: &str, value: T) -> Result<T, CompileError> {
         if self.list.is_empty() {
             return Ok(value);
         }
-        self.list.sort_by_key(|(at, _)| *at);
+        self.list.sort_by_key(|(position, _)| *position);
         let mut lines: Vec<String> = (self.list.iter())
-            .map(|(at, message)| display(source, *at as usize, message))
+            .map(|(position, message)| format_with_snippet(source, *position as usize, message))
             .collect();
         if self.count > self.list.len() {
             let more = self.count - self.list.len();
@@ -94,8 +94,8 @@ impl Errors {
     }
 }
 
-fn display(source: &str, at: usize, message: &str) -> String {
-    let (mut line, mut column) = (0, at);
+fn format_with_snippet(source: &str, position: usize, message: &str) -> String {
+    let (mut line, mut column) = (0, position);
     for text in source.split('\n') {
         let length = text.chars().count() + 1;
         if column < length {

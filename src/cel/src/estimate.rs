@@ -5,25 +5,27 @@ mod functions;
 
 use std::collections::HashMap;
 
-use crate::ast::{ACCUMULATOR, Bind, Call, Element, Entry, Expr, Fold, Kind, Literal, Select};
-use crate::check::Checked;
+use crate::ast::{
+    ACCUMULATOR, Bind, Call, Expr, ExprKind, Fold, ListElement, Literal, MapEntry, Select,
+};
+use crate::check::CheckResult;
 use crate::cost;
 use crate::range::Range;
 use crate::types::{Declaration, Decoding, Type};
 
 /// The declaration of the keys of maps.
-static KEY: Declaration = Declaration::simple(Type::String, 2);
+static MAP_KEY_DECLARATION: Declaration = Declaration::with_min_size(Type::String, 2);
 
 /// The worst-case cost of an expression. `root` declares the size bounds of all its variables; with
 /// `None` they are unbounded.
-pub(crate) fn cost_max(tree: &Expr, checked: &Checked, root: Option<&Declaration>) -> u64 {
-    let mut estimate = Estimate {
+pub(crate) fn cost_max(tree: &Expr, checked: &CheckResult, root: Option<&Declaration>) -> u64 {
+    let mut estimate = CostEstimator {
         checked,
         root,
-        paths: HashMap::new(),
+        origins: HashMap::new(),
         scope: Vec::new(),
         sizes: HashMap::new(),
-        contents: HashMap::new(),
+        entry_sizes: HashMap::new(),
     };
     estimate.cost(tree).max
 }
@@ -32,14 +34,14 @@ pub(crate) fn cost_max(tree: &Expr, checked: &Checked, root: Option<&Declaration
 #[derive(Clone, Copy)]
 enum Origin<'a> {
     /// The expression computes the value.
-    None,
+    Computed,
     /// The value comes from an undeclared part of a variable.
-    Unknown,
+    Undeclared,
     Declared(&'a Declaration),
 }
 
 /// A step from a value to a part of it.
-enum Part<'s> {
+enum PathStep<'s> {
     Items,
     Keys,
     Indices,
@@ -55,58 +57,62 @@ struct EntrySizes {
 }
 
 #[derive(Clone, Copy)]
-struct Local<'a> {
-    path: Origin<'a>,
+struct LocalVariable<'a> {
+    origin: Origin<'a>,
     size: Option<Range>,
-    contents: Option<EntrySizes>,
+    entry_sizes: Option<EntrySizes>,
 }
 
-struct Estimate<'a> {
-    checked: &'a Checked,
+struct CostEstimator<'a> {
+    checked: &'a CheckResult,
     root: Option<&'a Declaration>,
-    paths: HashMap<u32, Origin<'a>>,
-    scope: Vec<(&'a str, Local<'a>)>,
+    origins: HashMap<u32, Origin<'a>>,
+    scope: Vec<(&'a str, LocalVariable<'a>)>,
     sizes: HashMap<u32, Range>,
-    contents: HashMap<u32, EntrySizes>,
+    entry_sizes: HashMap<u32, EntrySizes>,
 }
 
-impl<'a> Estimate<'a> {
-    fn kind(&self, expr: &Expr) -> &'a Type {
+impl<'a> CostEstimator<'a> {
+    fn type_of(&self, expr: &Expr) -> &'a Type {
         &self.checked.types[expr.id as usize]
     }
 
-    fn local(&self, expr: &Expr) -> Option<&Local<'a>> {
-        let Kind::Ident(name) = &expr.kind else {
+    fn local(&self, expr: &Expr) -> Option<&LocalVariable<'a>> {
+        let ExprKind::Ident(name) = &expr.kind else {
             return None;
         };
         let mut scope = self.scope.iter().rev();
         scope.find(|(n, _)| n == name).map(|(_, local)| local)
     }
 
-    fn path(&self, expr: &Expr) -> Origin<'a> {
+    fn origin(&self, expr: &Expr) -> Origin<'a> {
         match self.local(expr) {
-            Some(local) => local.path,
-            None => self.paths.get(&expr.id).copied().unwrap_or(Origin::None),
+            Some(local) => local.origin,
+            None => self
+                .origins
+                .get(&expr.id)
+                .copied()
+                .unwrap_or(Origin::Computed),
         }
     }
 
-    fn part(&self, path: Origin<'a>, part: &Part<'_>) -> Origin<'a> {
+    fn origin_of_part(&self, path: Origin<'a>, part: &PathStep<'_>) -> Origin<'a> {
         let known = match (path, part) {
-            (Origin::Unknown, _) => None,
+            (Origin::Undeclared, _) => None,
             // Upstream treats the first step of a path as the variable.
-            (Origin::None, _) => self.root,
-            (Origin::Declared(parent), Part::Items) => parent.element(),
-            (Origin::Declared(parent), Part::Keys) => {
-                matches!(parent.kind, Type::Map(_)).then_some(&KEY)
+            (Origin::Computed, _) => self.root,
+            (Origin::Declared(parent), PathStep::Items) => parent.element(),
+            (Origin::Declared(parent), PathStep::Keys) => {
+                matches!(parent.value_type, Type::Map(_)).then_some(&MAP_KEY_DECLARATION)
             }
-            (Origin::Declared(_), Part::Indices) => None,
-            (Origin::Declared(parent), Part::Field(name)) => match &parent.kind {
+            (Origin::Declared(_), PathStep::Indices) => None,
+            (Origin::Declared(parent), PathStep::Field(name)) => match &parent.value_type {
                 Type::Object(object) => object.field(name).map(|field| &field.declaration),
                 // `map.key` has the bounds of the map's values only if they are the attributes or quantities of a device (DRA).
                 _ => parent.element().filter(|e| e.decoding != Decoding::ByType),
             },
         };
-        known.map_or(Origin::Unknown, Origin::Declared)
+        known.map_or(Origin::Undeclared, Origin::Declared)
     }
 
     fn size(&mut self, expr: &Expr) -> Option<Range> {
@@ -114,17 +120,17 @@ impl<'a> Estimate<'a> {
             return Some(*size);
         }
         let length = match &expr.kind {
-            Kind::Literal(Literal::String(text)) => Some(text.chars().count()),
-            Kind::Literal(Literal::Bytes(bytes)) => Some(bytes.len()),
-            Kind::Literal(_) => Some(1),
-            Kind::List(items) => Some(items.len()),
-            Kind::Map(entries) => Some(entries.len()),
+            ExprKind::Literal(Literal::String(text)) => Some(text.chars().count()),
+            ExprKind::Literal(Literal::Bytes(bytes)) => Some(bytes.len()),
+            ExprKind::Literal(_) => Some(1),
+            ExprKind::List(items) => Some(items.len()),
+            ExprKind::Map(entries) => Some(entries.len()),
             _ => None,
         };
         if let Some(length) = length {
             return Some(Range::fixed(length as u64));
         }
-        if let Origin::Declared(declaration) = self.path(expr) {
+        if let Origin::Declared(declaration) = self.origin(expr) {
             let size = Range {
                 min: 0,
                 max: declaration.elements_max,
@@ -132,7 +138,7 @@ impl<'a> Estimate<'a> {
             self.sizes.insert(expr.id, size);
             return Some(size);
         }
-        if is_scalar(self.kind(expr)) {
+        if is_scalar(self.type_of(expr)) {
             return Some(Range::fixed(1));
         }
         self.local(expr).and_then(|local| local.size)
@@ -144,8 +150,8 @@ impl<'a> Estimate<'a> {
 
     /// The size of the items of a list.
     fn item_size(&self, list: &Expr) -> Range {
-        match self.path(list) {
-            path @ Origin::Declared(_) => match self.part(path, &Part::Items) {
+        match self.origin(list) {
+            path @ Origin::Declared(_) => match self.origin_of_part(path, &PathStep::Items) {
                 Origin::Declared(item) => Range {
                     min: 0,
                     max: item.elements_max,
@@ -156,51 +162,51 @@ impl<'a> Estimate<'a> {
         }
     }
 
-    fn contents(&self, expr: &Expr) -> Option<EntrySizes> {
-        let known = self.contents.get(&expr.id).copied();
-        known.or_else(|| self.local(expr)?.contents)
+    fn entry_sizes(&self, expr: &Expr) -> Option<EntrySizes> {
+        let known = self.entry_sizes.get(&expr.id).copied();
+        known.or_else(|| self.local(expr)?.entry_sizes)
     }
 
     fn cost(&mut self, expr: &'a Expr) -> Range {
         match &expr.kind {
-            Kind::Literal(_) => Range::fixed(0),
-            Kind::Message(message) => {
+            ExprKind::Literal(_) => Range::fixed(0),
+            ExprKind::Message(message) => {
                 let fields = message.fields.iter();
-                fields.fold(Range::fixed(cost::MESSAGE_BASE), |sum, field| {
+                fields.fold(Range::fixed(cost::MESSAGE_BASE_COST), |sum, field| {
                     sum.add(self.cost(&field.value))
                 })
             }
-            Kind::Ident(_) => {
+            ExprKind::Ident(_) => {
                 let path = match self.local(expr) {
-                    Some(local) => local.path,
-                    None => self.root.map_or(Origin::Unknown, Origin::Declared),
+                    Some(local) => local.origin,
+                    None => self.root.map_or(Origin::Undeclared, Origin::Declared),
                 };
-                self.paths.insert(expr.id, path);
+                self.origins.insert(expr.id, path);
                 Range::fixed(1)
             }
-            Kind::Select(select) => self.select(expr, select),
-            Kind::Call(call) => self.call(expr, call),
-            Kind::List(items) => self.list(expr, items),
-            Kind::Map(entries) => self.map(expr, entries),
-            Kind::Fold(fold) => self.fold(expr, fold),
-            Kind::Bind(bind) => self.bind(expr, bind),
+            ExprKind::Select(select) => self.select(expr, select),
+            ExprKind::Call(call) => self.call(expr, call),
+            ExprKind::List(items) => self.list(expr, items),
+            ExprKind::Map(entries) => self.map(expr, entries),
+            ExprKind::Fold(fold) => self.fold(expr, fold),
+            ExprKind::Bind(bind) => self.bind(expr, bind),
         }
     }
 
     fn select(&mut self, expr: &'a Expr, select: &'a Select) -> Range {
         let mut sum = self.cost(&select.operand);
-        if select.test {
+        if select.is_presence_test {
             return sum;
         }
         if matches!(
-            self.kind(&select.operand),
+            self.type_of(&select.operand),
             Type::Map(_) | Type::Object(_) | Type::Variable(_)
         ) {
             sum = sum.add(Range::fixed(1));
         }
-        let operand = self.path(&select.operand);
-        let path = self.part(operand, &Part::Field(&select.field));
-        self.paths.insert(expr.id, path);
+        let operand = self.origin(&select.operand);
+        let path = self.origin_of_part(operand, &PathStep::Field(&select.field));
+        self.origins.insert(expr.id, path);
         sum
     }
 
@@ -224,7 +230,7 @@ impl<'a> Estimate<'a> {
         };
         let mut result_size: Option<Range> = None;
         for overload in overloads {
-            let (cost, size) = self.function(expr, call, overload, &costs);
+            let (cost, size) = self.overload_cost(expr, call, overload, &costs);
             call_cost = call_cost.union(cost);
             result_size = match (result_size, size) {
                 (Some(a), Some(b)) => Some(a.union(b)),
@@ -232,9 +238,9 @@ impl<'a> Estimate<'a> {
             };
             if matches!(*overload, "index_list" | "index_map") {
                 let container = &call.args[0];
-                result_size = self.contents(container).map(|c| c.value);
-                let path = self.part(self.path(container), &Part::Items);
-                self.paths.insert(expr.id, path);
+                result_size = self.entry_sizes(container).map(|c| c.value);
+                let path = self.origin_of_part(self.origin(container), &PathStep::Items);
+                self.origins.insert(expr.id, path);
             }
             result_size = result_size.or_else(|| self.size(expr));
         }
@@ -248,8 +254,8 @@ impl<'a> Estimate<'a> {
         if let Some(size) = self.size(from) {
             self.sizes.insert(to.id, size);
         }
-        if let Some(contents) = self.contents(from) {
-            self.contents.insert(to.id, contents);
+        if let Some(contents) = self.entry_sizes(from) {
+            self.entry_sizes.insert(to.id, contents);
         }
     }
 
@@ -263,8 +269,8 @@ impl<'a> Estimate<'a> {
         range.unwrap_or(Range::fixed(0))
     }
 
-    fn list(&mut self, expr: &'a Expr, items: &'a [Element]) -> Range {
-        let mut sum = Range::fixed(cost::LIST_BASE);
+    fn list(&mut self, expr: &'a Expr, items: &'a [ListElement]) -> Range {
+        let mut sum = Range::fixed(cost::LIST_BASE_COST);
         for item in items {
             sum = sum.add(self.cost(&item.value));
         }
@@ -273,12 +279,12 @@ impl<'a> Estimate<'a> {
             key: Range::fixed(1),
             value: self.sizes_of(items.iter().map(|item| &item.value)),
         };
-        self.contents.insert(expr.id, contents);
+        self.entry_sizes.insert(expr.id, contents);
         sum
     }
 
-    fn map(&mut self, expr: &'a Expr, entries: &'a [Entry]) -> Range {
-        let mut sum = Range::fixed(cost::MAP_BASE);
+    fn map(&mut self, expr: &'a Expr, entries: &'a [MapEntry]) -> Range {
+        let mut sum = Range::fixed(cost::MAP_BASE_COST);
         for entry in entries {
             sum = sum.add(self.cost(&entry.key)).add(self.cost(&entry.value));
         }
@@ -287,16 +293,18 @@ impl<'a> Estimate<'a> {
             key: self.sizes_of(entries.iter().map(|e| &e.key)),
             value: self.sizes_of(entries.iter().map(|e| &e.value)),
         };
-        self.contents.insert(expr.id, contents);
+        self.entry_sizes.insert(expr.id, contents);
         sum
     }
 
     fn bind(&mut self, expr: &'a Expr, bind: &'a Bind) -> Range {
-        let value = self.cost(&bind.value).add(Range::fixed(cost::LIST_BASE));
-        let local = Local {
-            path: self.path(&bind.value),
+        let value = self
+            .cost(&bind.value)
+            .add(Range::fixed(cost::LIST_BASE_COST));
+        let local = LocalVariable {
+            origin: self.origin(&bind.value),
             size: self.size(&bind.value),
-            contents: self.contents(&bind.value),
+            entry_sizes: self.entry_sizes(&bind.value),
         };
         self.scope.push((&bind.name, local));
         let body = self.cost(&bind.body);
@@ -308,61 +316,68 @@ impl<'a> Estimate<'a> {
     fn fold(&mut self, expr: &'a Expr, fold: &'a Fold) -> Range {
         let range = self.cost(&fold.range);
         let init = self.cost(&fold.init);
-        let accumulator = Local {
-            path: self.path(&fold.init),
+        let accumulator = LocalVariable {
+            origin: self.origin(&fold.init),
             size: self.size(&fold.init),
-            contents: self.contents(&fold.init),
+            entry_sizes: self.entry_sizes(&fold.init),
         };
         let depth = self.scope.len();
         self.scope.push((ACCUMULATOR, accumulator));
-        self.push_variables(fold);
+        self.push_loop_variables(fold);
         let condition = self.cost(&fold.condition);
         let step = self.cost(&fold.step);
         self.scope.truncate(depth + 1);
         let result = self.cost(&fold.result);
         self.scope.truncate(depth);
-        let rounds = self.size_or_unknown(&fold.range);
+        let iterations = self.size_or_unknown(&fold.range);
         match &fold.init.kind {
-            Kind::Literal(_) => {
+            ExprKind::Literal(_) => {
                 if let Some(size) = self.size(&fold.init) {
                     self.sizes.insert(expr.id, size);
                 }
             }
             _ => {
-                self.sizes.insert(expr.id, rounds);
-                if let Some(contents) = self.contents(&fold.step) {
-                    self.contents.insert(expr.id, contents);
+                self.sizes.insert(expr.id, iterations);
+                if let Some(contents) = self.entry_sizes(&fold.step) {
+                    self.entry_sizes.insert(expr.id, contents);
                 }
             }
         }
-        let loops = rounds.multiply(condition.add(step));
+        let loops = iterations.multiply(condition.add(step));
         range.add(init).add(result).add(loops)
     }
 
-    fn push_variables(&mut self, fold: &'a Fold) {
-        let contents = self.contents(&fold.range);
+    fn push_loop_variables(&mut self, fold: &'a Fold) {
+        let contents = self.entry_sizes(&fold.range);
         let is_list = match contents {
             Some(contents) => contents.is_list,
-            None => matches!(self.kind(&fold.range), Type::List(_)),
+            None => matches!(self.type_of(&fold.range), Type::List(_)),
         };
-        let path = self.path(&fold.range);
-        let value = Local {
-            path: self.part(path, &Part::Items),
+        let path = self.origin(&fold.range);
+        let value = LocalVariable {
+            origin: self.origin_of_part(path, &PathStep::Items),
             size: contents.map(|c| c.value),
-            contents: None,
+            entry_sizes: None,
         };
-        let key = Local {
-            path: self.part(path, if is_list { &Part::Indices } else { &Part::Keys }),
+        let key = LocalVariable {
+            origin: self.origin_of_part(
+                path,
+                if is_list {
+                    &PathStep::Indices
+                } else {
+                    &PathStep::Keys
+                },
+            ),
             size: contents.map(|c| c.key),
-            contents: None,
+            entry_sizes: None,
         };
-        let first = if is_list && fold.var2.is_none() {
+        let first = if is_list && fold.second_var.is_none() {
             value
         } else {
             key
         };
         self.scope.push((&fold.var, first));
-        if let Some(name) = &fold.var2 {
+        if let Some(name) = &fold.second_var {
             self.scope.push((name, value));
         }
     }

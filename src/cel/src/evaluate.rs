@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use crate::ast::{
-    ACCUMULATOR, Bind, Call, Element, Entry, Expr, Fold, Kind, Literal, Message, Select,
+    ACCUMULATOR, Bind, Call, Expr, ExprKind, Fold, ListElement, Literal, MapEntry, Message, Select,
 };
 use crate::budget::Budget;
 use crate::compare::equal;
@@ -37,43 +37,43 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     pub(crate) fn evaluate(&mut self, expr: &'a Expr) -> EvaluationResult<'a> {
-        self.budget.visit(1)?;
+        self.budget.charge_work(1)?;
         match &expr.kind {
-            Kind::Literal(literal) => Ok(constant(literal)),
-            _ if expr.is_constant => self.constant(expr),
-            _ => self.calculate(expr),
+            ExprKind::Literal(literal) => Ok(literal_value(literal)),
+            _ if expr.is_constant => self.evaluate_constant(expr),
+            _ => self.evaluate_uncached(expr),
         }
     }
 
     /// The value of a constant expression, which is calculated once and costs nothing.
-    fn constant(&mut self, expr: &'a Expr) -> EvaluationResult<'a> {
+    fn evaluate_constant(&mut self, expr: &'a Expr) -> EvaluationResult<'a> {
         if let Some(known) = self.constants.get(&expr.id) {
             return Ok(known.clone());
         }
         let cost = self.budget.cost;
-        let value = self.calculate(expr)?;
+        let value = self.evaluate_uncached(expr)?;
         self.budget.cost = cost;
         self.constants.insert(expr.id, value.clone());
         Ok(value)
     }
 
     /// Evaluates a node without the cache of constants.
-    fn calculate(&mut self, expr: &'a Expr) -> EvaluationResult<'a> {
+    fn evaluate_uncached(&mut self, expr: &'a Expr) -> EvaluationResult<'a> {
         match &expr.kind {
-            Kind::Literal(literal) => Ok(constant(literal)),
-            Kind::Ident(name) => self.read(name),
-            Kind::Select(select) => self.select(select),
-            Kind::Call(call) => self.call(call),
-            Kind::List(items) => self.list(items),
-            Kind::Map(entries) => self.map(entries),
-            Kind::Message(message) => self.message(message),
-            Kind::Fold(fold) => self.fold(fold),
-            Kind::Bind(bind) => self.bind(bind),
+            ExprKind::Literal(literal) => Ok(literal_value(literal)),
+            ExprKind::Ident(name) => self.read_variable(name),
+            ExprKind::Select(select) => self.select(select),
+            ExprKind::Call(call) => self.call(call),
+            ExprKind::List(items) => self.list(items),
+            ExprKind::Map(entries) => self.map(entries),
+            ExprKind::Message(message) => self.message(message),
+            ExprKind::Fold(fold) => self.fold(fold),
+            ExprKind::Bind(bind) => self.bind(bind),
         }
     }
 
-    fn read(&mut self, name: &'a str) -> EvaluationResult<'a> {
-        let is_type = Type::named(name).is_some();
+    fn read_variable(&mut self, name: &'a str) -> EvaluationResult<'a> {
+        let is_type = Type::from_name(name).is_some();
         self.budget.charge(u64::from(!is_type))?;
         self.look_up(name)
     }
@@ -84,9 +84,9 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
         let name = name.strip_prefix('.').unwrap_or(name);
         if let Some(value) = (self.resolve)(name) {
-            return self.decoded(value);
+            return self.charge_for_decoding(value);
         }
-        match Type::named(name).or_else(|| messages::named(name)) {
+        match Type::from_name(name).or_else(|| messages::message_type(name)) {
             Some(_) => Ok(Value::Type(Text::Borrowed(name))),
             None => Err(EvaluationError::new(format!(
                 "no such attribute(s): {name}"
@@ -95,9 +95,9 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// Charges for a bytes value, because it is decoded from base64 on each read.
-    fn decoded(&mut self, value: EvaluationResult<'a>) -> EvaluationResult<'a> {
+    fn charge_for_decoding(&mut self, value: EvaluationResult<'a>) -> EvaluationResult<'a> {
         if let Ok(Value::Bytes(bytes)) = &value {
-            self.budget.build(bytes.len())?;
+            self.budget.charge_allocation(bytes.len())?;
         }
         value
     }
@@ -108,7 +108,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         let mut is_optional = false;
         if let Value::Optional(inner) = &operand {
             let Some(inner) = inner else {
-                return Ok(if select.test {
+                return Ok(if select.is_presence_test {
                     Value::Bool(false)
                 } else {
                     Value::Optional(None)
@@ -117,7 +117,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             is_optional = true;
             operand = (**inner).clone();
         }
-        if select.test {
+        if select.is_presence_test {
             return match operand {
                 Value::Map(_) | Value::Json(_) | Value::Message(_) => {
                     Ok(Value::Bool(operand.get(&key).is_some()))
@@ -127,8 +127,8 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
         self.budget.charge(1)?;
         match operand.get(&key) {
-            Some(value) if is_optional => Ok(Value::some(self.decoded(value)?)),
-            Some(value) => self.decoded(value),
+            Some(value) if is_optional => Ok(Value::some(self.charge_for_decoding(value)?)),
+            Some(value) => self.charge_for_decoding(value),
             None if is_optional => Ok(Value::Optional(None)),
             None => Err(match operand {
                 Value::Map(_) | Value::Json(_) | Value::Message(_) => {
@@ -147,8 +147,8 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         result
     }
 
-    fn list(&mut self, items: &'a [Element]) -> EvaluationResult<'a> {
-        self.budget.build_items(items.len())?;
+    fn list(&mut self, items: &'a [ListElement]) -> EvaluationResult<'a> {
+        self.budget.charge_item_allocation(items.len())?;
         let mut list = Vec::with_capacity(items.len());
         for item in items {
             match self.evaluate(&item.value)? {
@@ -158,16 +158,16 @@ impl<'a, 'r> Evaluation<'a, 'r> {
                 value => list.push(value),
             }
         }
-        self.budget.charge(cost::LIST_BASE)?;
+        self.budget.charge(cost::LIST_BASE_COST)?;
         Ok(Value::list(list))
     }
 
-    fn map(&mut self, entries: &'a [Entry]) -> EvaluationResult<'a> {
-        self.budget.build_items(entries.len())?;
+    fn map(&mut self, entries: &'a [MapEntry]) -> EvaluationResult<'a> {
+        self.budget.charge_item_allocation(entries.len())?;
         let mut map = std::collections::BTreeMap::new();
         for entry in entries {
             let key = self.evaluate(&entry.key)?;
-            self.budget.read(key.text_bytes())?;
+            self.budget.charge_read(key.text_bytes())?;
             let key = (key.as_key()).ok_or_else(|| EvaluationError::new("unsupported key type"))?;
             let value = match self.evaluate(&entry.value)? {
                 Value::Optional(None) if entry.optional => continue,
@@ -178,12 +178,12 @@ impl<'a, 'r> Evaluation<'a, 'r> {
                 return Err(EvaluationError::new("Failed with repeated key"));
             }
         }
-        self.budget.charge(cost::MAP_BASE)?;
+        self.budget.charge(cost::MAP_BASE_COST)?;
         Ok(Value::Map(map.into()))
     }
 
     fn message(&mut self, message: &'a Message) -> EvaluationResult<'a> {
-        self.budget.build_items(message.fields.len())?;
+        self.budget.charge_item_allocation(message.fields.len())?;
         let mut fields = std::collections::BTreeMap::new();
         for field in &message.fields {
             let value = match self.evaluate(&field.value)? {
@@ -193,7 +193,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             };
             fields.insert(field.name.as_str(), value);
         }
-        self.budget.charge(cost::MESSAGE_BASE)?;
+        self.budget.charge(cost::MESSAGE_BASE_COST)?;
         let name = &message.name;
         Ok(Value::Message(MessageValue { name, fields }.into()))
     }
@@ -210,7 +210,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
                 };
                 match &branch.kind {
                     // A variable in a branch has no cost of its own.
-                    Kind::Ident(name) => self.look_up(name),
+                    ExprKind::Ident(name) => self.look_up(name),
                     _ => self.evaluate(branch),
                 }
             }
@@ -220,12 +220,14 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             }
             ("@not_strictly_false", [arg]) => self.not_strictly_false(arg),
             ("or" | "orValue", [other]) => self.optional_or(call, other),
-            ("_+_", [target, item]) if is_accumulator(target) => self.append(call, item),
-            ("cel.@mapInsert", [_, entry @ ..]) => self.insert(entry),
+            ("_+_", [target, item]) if is_accumulator(target) => {
+                self.append_to_accumulator(call, item)
+            }
+            ("cel.@mapInsert", [_, entry @ ..]) => self.insert_into_accumulator(entry),
             ("_?._", [operand, field]) => self.optional_select(operand, field),
-            ("_[_]", [container, subscript]) if matches!(subscript.kind, Kind::Ident(_)) => {
+            ("_[_]", [container, subscript]) if matches!(subscript.kind, ExprKind::Ident(_)) => {
                 let container = self.evaluate(container)?;
-                let Kind::Ident(name) = &subscript.kind else {
+                let ExprKind::Ident(name) = &subscript.kind else {
                     return Err(EvaluationError::no_overload());
                 };
                 // A variable used as an index has no cost of its own.
@@ -249,34 +251,39 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             return Ok(Value::Bool(is_equal == (function == "_==_")));
         }
         for arg in args {
-            self.budget.read(arg.text_bytes())?;
+            self.budget.charge_read(arg.text_bytes())?;
         }
         if let [a, b] = args
             && let Some(result) = library::binary(&mut self.budget, function, a, b)
         {
             return result;
         }
-        let cost = cost::before(&mut self.budget, function, args)?;
+        let cost = cost::call_cost(&mut self.budget, function, args)?;
         self.budget.charge(cost)?;
         library::call(&mut self.budget, function, args)
     }
 
     /// Evaluates `&&` (`short_circuit_value` is false) or `||` (true). If either side has that value, so has the result, even if the other side fails.
-    fn logical(&mut self, a: &'a Expr, b: &'a Expr, deciding: bool) -> EvaluationResult<'a> {
+    fn logical(
+        &mut self,
+        a: &'a Expr,
+        b: &'a Expr,
+        short_circuit_value: bool,
+    ) -> EvaluationResult<'a> {
         let first = self.evaluate(a);
         match &first {
-            Ok(Value::Bool(value)) if *value == deciding => return first,
+            Ok(Value::Bool(value)) if *value == short_circuit_value => return first,
             Err(EvaluationError::CostLimit) => return first,
             _ => {}
         }
         let second = self.evaluate(b);
         match &second {
-            Ok(Value::Bool(value)) if *value == deciding => return second,
+            Ok(Value::Bool(value)) if *value == short_circuit_value => return second,
             Err(EvaluationError::CostLimit) => return second,
             _ => {}
         }
         match (first?, second?) {
-            (Value::Bool(_), Value::Bool(_)) => Ok(Value::Bool(!deciding)),
+            (Value::Bool(_), Value::Bool(_)) => Ok(Value::Bool(!short_circuit_value)),
             _ => Err(EvaluationError::no_overload()),
         }
     }
@@ -302,7 +309,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
 
     fn optional_select(&mut self, operand: &'a Expr, field: &'a Expr) -> EvaluationResult<'a> {
         let operand = self.evaluate(operand)?;
-        let Kind::Literal(Literal::String(name)) = &field.kind else {
+        let ExprKind::Literal(Literal::String(name)) = &field.kind else {
             return Err(EvaluationError::no_overload());
         };
         self.budget.charge(1)?;
@@ -319,13 +326,13 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// Evaluates `accumulator + other` without copying the accumulated list.
-    fn append(&mut self, call: &'a Call, other: &'a Expr) -> EvaluationResult<'a> {
+    fn append_to_accumulator(&mut self, call: &'a Call, other: &'a Expr) -> EvaluationResult<'a> {
         let other = self.evaluate(other)?;
         self.budget.charge(1)?;
         match (self.take_accumulator()?, &other) {
             (Value::List(mut list), Value::List(items)) => {
                 self.budget.charge(1)?;
-                self.budget.build_items(items.len())?;
+                self.budget.charge_item_allocation(items.len())?;
                 std::rc::Rc::make_mut(&mut list).extend(items.iter().cloned());
                 Ok(Value::List(list))
             }
@@ -334,7 +341,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// Inserts an entry, or all entries of a map, into the accumulator.
-    fn insert(&mut self, entry: &'a [Expr]) -> EvaluationResult<'a> {
+    fn insert_into_accumulator(&mut self, entry: &'a [Expr]) -> EvaluationResult<'a> {
         let mut args = Vec::with_capacity(2);
         for arg in entry {
             args.push(self.evaluate(arg)?);
@@ -343,7 +350,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         let Value::Map(mut map) = self.take_accumulator()? else {
             return Err(EvaluationError::no_overload());
         };
-        self.budget.build_items(1)?;
+        self.budget.charge_item_allocation(1)?;
         let target = std::rc::Rc::make_mut(&mut map);
         let entries = match &args[..] {
             [key, value] => vec![(key.as_key(), Ok(value.clone()))],
@@ -356,7 +363,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         };
         for (key, value) in entries {
             let key = key.ok_or_else(|| EvaluationError::new("unsupported key type"))?;
-            self.budget.read(key.text_bytes())?;
+            self.budget.charge_read(key.text_bytes())?;
             if target.insert(key, value?).is_some() {
                 return Err(EvaluationError::new("insert failed: key already exists"));
             }
@@ -374,9 +381,9 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         let accumulator = self.evaluate(&fold.init)?;
         let depth = self.scope.len();
         self.scope.push((ACCUMULATOR, Ok(accumulator)));
-        let is_unconditional = matches!(fold.condition.kind, Kind::Literal(_));
+        let is_unconditional = matches!(fold.condition.kind, ExprKind::Literal(_));
         for index in 0..range.size().unwrap_or(0) {
-            match self.step(fold, &range, keys.as_deref(), index, depth) {
+            match self.run_iteration(fold, &range, keys.as_deref(), index, depth) {
                 Ok(true) => {}
                 Ok(false) => break,
                 // Only a loop with a condition (`all`, `exists`) can recover from an error.
@@ -393,7 +400,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// Runs one iteration of a loop. Returns false if the loop condition ends the loop instead.
-    fn step(
+    fn run_iteration(
         &mut self,
         fold: &'a Fold,
         range: &Value<'a>,
@@ -412,19 +419,20 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         let (first, second) = match keys {
             Some(keys) => {
                 let key = &keys[index];
-                let value = (fold.var2.is_some()).then(|| range.get(key).unwrap_or_else(missing));
-                (Ok(key.value()), value)
+                let value =
+                    (fold.second_var.is_some()).then(|| range.get(key).unwrap_or_else(missing));
+                (Ok(key.to_value()), value)
             }
-            None if fold.var2.is_some() => {
+            None if fold.second_var.is_some() => {
                 let item = range.item(index).unwrap_or_else(missing);
                 (Ok(Value::Int(index as i64)), Some(item))
             }
             None => (range.item(index).unwrap_or_else(missing), None),
         };
-        let first = self.decoded(first);
+        let first = self.charge_for_decoding(first);
         self.scope.push((&fold.var, first));
-        if let (Some(name), Some(value)) = (&fold.var2, second) {
-            let value = self.decoded(value);
+        if let (Some(name), Some(value)) = (&fold.second_var, second) {
+            let value = self.charge_for_decoding(value);
             self.scope.push((name, value));
         }
         let next = self.evaluate(&fold.step);
@@ -435,10 +443,10 @@ impl<'a, 'r> Evaluation<'a, 'r> {
 }
 
 fn is_accumulator(expr: &Expr) -> bool {
-    matches!(&expr.kind, Kind::Ident(name) if name == ACCUMULATOR)
+    matches!(&expr.kind, ExprKind::Ident(name) if name == ACCUMULATOR)
 }
 
-fn constant(literal: &Literal) -> Value<'_> {
+fn literal_value(literal: &Literal) -> Value<'_> {
     match literal {
         Literal::Null => Value::Null,
         Literal::Bool(b) => Value::Bool(*b),

@@ -17,17 +17,20 @@ impl Value<'_> {
     /// are too large.
     pub fn to_json(&self) -> Option<Json> {
         let patterns = HashMap::new();
-        let json = self.json(&mut Budget::new(JSON_COST_MAX, &patterns));
+        let json = self.to_json_with_budget(&mut Budget::new(JSON_COST_MAX, &patterns));
         json.ok().flatten()
     }
 
     /// Converts the value to JSON; `None` for types and library values such as URLs.
-    pub(crate) fn json(&self, budget: &mut Budget<'_>) -> Result<Option<Json>, EvaluationError> {
-        budget.build(size_of::<Json>() + self.text_bytes())?;
-        budget.nested(|budget| self.json_parts(budget))
+    pub(crate) fn to_json_with_budget(
+        &self,
+        budget: &mut Budget<'_>,
+    ) -> Result<Option<Json>, EvaluationError> {
+        budget.charge_allocation(size_of::<Json>() + self.text_bytes())?;
+        budget.nested(|budget| self.contents_to_json(budget))
     }
 
-    fn json_parts(&self, budget: &mut Budget<'_>) -> Result<Option<Json>, EvaluationError> {
+    fn contents_to_json(&self, budget: &mut Budget<'_>) -> Result<Option<Json>, EvaluationError> {
         Ok(Some(match self {
             Value::Null | Value::Optional(None) => Json::Null,
             Value::Bool(b) => Json::from(*b),
@@ -41,7 +44,7 @@ impl Value<'_> {
             Value::List(items) => {
                 let mut list = Vec::new();
                 for item in &**items {
-                    let Some(item) = item.json(budget)? else {
+                    let Some(item) = item.to_json_with_budget(budget)? else {
                         return Ok(None);
                     };
                     list.push(item);
@@ -55,11 +58,11 @@ impl Value<'_> {
                         Key::Bool(b) => b.to_string(),
                         Key::Number(n) => n.to_string(),
                         Key::String(text) => {
-                            budget.build(text.len())?;
+                            budget.charge_allocation(text.len())?;
                             (**text).to_owned()
                         }
                     };
-                    let Some(value) = value.json(budget)? else {
+                    let Some(value) = value.to_json_with_budget(budget)? else {
                         return Ok(None);
                     };
                     object.insert(key, value);
@@ -69,7 +72,7 @@ impl Value<'_> {
             Value::Message(message) => {
                 let mut object = serde_json::Map::new();
                 for (name, value) in &message.fields {
-                    let Some(value) = value.json(budget)? else {
+                    let Some(value) = value.to_json_with_budget(budget)? else {
                         return Ok(None);
                     };
                     object.insert((*name).to_owned(), value);
@@ -77,10 +80,10 @@ impl Value<'_> {
                 Json::Object(object)
             }
             Value::Json(value) => {
-                budget.read_json(value.json)?;
+                budget.charge_json_read(value.json)?;
                 value.json.clone()
             }
-            Value::Optional(Some(value)) => return value.json(budget),
+            Value::Optional(Some(value)) => return value.to_json_with_budget(budget),
             Value::Type(_) | Value::Opaque(_) | Value::Authorization(_) => return Ok(None),
         }))
     }

@@ -19,7 +19,7 @@ pub(crate) enum Token {
 #[derive(Clone, Debug)]
 pub(crate) struct Spanned {
     pub(crate) token: Token,
-    pub(crate) at: u32,
+    pub(crate) position: u32,
     pub(crate) text: String,
 }
 
@@ -30,27 +30,31 @@ const SYMBOLS: [&str; 24] = [
 ];
 
 /// Splits `source` into tokens; the last one is [`Token::End`].
-pub(crate) fn tokens(source: &str, errors: &mut Errors) -> Vec<Spanned> {
+pub(crate) fn tokenize(source: &str, errors: &mut Errors) -> Vec<Spanned> {
     let chars: Vec<char> = source.chars().collect();
-    let mut lexer = Lexer { chars, at: 0 };
+    let mut lexer = Lexer { chars, position: 0 };
     let mut spanned = Vec::new();
     loop {
-        lexer.skip_blanks();
-        let at = lexer.at;
+        lexer.skip_whitespace_and_comments();
+        let position = lexer.position;
         let token = lexer.next(errors);
-        let text = lexer.chars[at..lexer.at].iter().collect();
-        let at = at as u32;
+        let text = lexer.chars[position..lexer.position].iter().collect();
+        let position = position as u32;
         match token {
             Some(Token::End) => {
                 let text = "<EOF>".to_owned();
                 spanned.push(Spanned {
                     token: Token::End,
-                    at,
+                    position,
                     text,
                 });
                 return spanned;
             }
-            Some(token) => spanned.push(Spanned { token, at, text }),
+            Some(token) => spanned.push(Spanned {
+                token,
+                position,
+                text,
+            }),
             None => {}
         }
     }
@@ -58,39 +62,39 @@ pub(crate) fn tokens(source: &str, errors: &mut Errors) -> Vec<Spanned> {
 
 struct Lexer {
     chars: Vec<char>,
-    at: usize,
+    position: usize,
 }
 
 impl Lexer {
     fn peek(&self, ahead: usize) -> Option<char> {
-        self.chars.get(self.at + ahead).copied()
+        self.chars.get(self.position + ahead).copied()
     }
 
-    fn skip_blanks(&mut self) {
+    fn skip_whitespace_and_comments(&mut self) {
         while let Some(c) = self.peek(0) {
             if c == '/' && self.peek(1) == Some('/') {
                 while self.peek(0).is_some_and(|c| c != '\n') {
-                    self.at += 1;
+                    self.position += 1;
                 }
             } else if matches!(c, ' ' | '\t' | '\n' | '\r' | '\u{c}') {
-                self.at += 1;
+                self.position += 1;
             } else {
                 return;
             }
         }
     }
 
-    fn run(&mut self, accept: impl Fn(char) -> bool) -> usize {
-        let start = self.at;
+    fn consume_while(&mut self, accept: impl Fn(char) -> bool) -> usize {
+        let start = self.position;
         while self.peek(0).is_some_and(&accept) {
-            self.at += 1;
+            self.position += 1;
         }
-        self.at - start
+        self.position - start
     }
 
     /// The next token, or `None` after a character that cannot start a token.
     fn next(&mut self, errors: &mut Errors) -> Option<Token> {
-        let start = self.at;
+        let start = self.position;
         let Some(c) = self.peek(0) else {
             return Some(Token::End);
         };
@@ -101,8 +105,10 @@ impl Lexer {
             return token;
         }
         if c.is_ascii_alphabetic() || c == '_' {
-            self.run(|c| c.is_ascii_alphanumeric() || c == '_');
-            return Some(Token::Ident(self.chars[start..self.at].iter().collect()));
+            self.consume_while(|c| c.is_ascii_alphanumeric() || c == '_');
+            return Some(Token::Ident(
+                self.chars[start..self.position].iter().collect(),
+            ));
         }
         for symbol in SYMBOLS {
             if symbol
@@ -110,11 +116,11 @@ impl Lexer {
                 .enumerate()
                 .all(|(i, s)| self.peek(i) == Some(s))
             {
-                self.at += symbol.len();
+                self.position += symbol.len();
                 return Some(Token::Symbol(symbol));
             }
         }
-        self.at += 1;
+        self.position += 1;
         errors.add(
             start as u32,
             format!("Syntax error: token recognition error at: '{c}'"),
@@ -123,36 +129,36 @@ impl Lexer {
     }
 
     fn number(&mut self) -> Token {
-        let start = self.at;
+        let start = self.position;
         let is_hex = self.peek(0) == Some('0')
             && matches!(self.peek(1), Some('x' | 'X'))
             && self.peek(2).is_some_and(|c| c.is_ascii_hexdigit());
         let mut is_double = false;
         if is_hex {
-            self.at += 2;
-            self.run(|c| c.is_ascii_hexdigit());
+            self.position += 2;
+            self.consume_while(|c| c.is_ascii_hexdigit());
         } else {
-            self.run(|c| c.is_ascii_digit());
+            self.consume_while(|c| c.is_ascii_digit());
             if self.peek(0) == Some('.') && self.peek(1).is_some_and(|c| c.is_ascii_digit()) {
                 is_double = true;
-                self.at += 1;
-                self.run(|c| c.is_ascii_digit());
+                self.position += 1;
+                self.consume_while(|c| c.is_ascii_digit());
             }
             if matches!(self.peek(0), Some('e' | 'E')) {
                 let sign = usize::from(matches!(self.peek(1), Some('+' | '-')));
                 if self.peek(1 + sign).is_some_and(|c| c.is_ascii_digit()) {
                     is_double = true;
-                    self.at += 1 + sign;
-                    self.run(|c| c.is_ascii_digit());
+                    self.position += 1 + sign;
+                    self.consume_while(|c| c.is_ascii_digit());
                 }
             }
         }
-        let text: String = self.chars[start..self.at].iter().collect();
+        let text: String = self.chars[start..self.position].iter().collect();
         if is_double {
             return Token::Double(text);
         }
         if matches!(self.peek(0), Some('u' | 'U')) {
-            self.at += 1;
+            self.position += 1;
             return Token::Uint(text);
         }
         Token::Int(text)
@@ -160,7 +166,7 @@ impl Lexer {
 
     /// Reads a string literal: `Some(None)` if it is malformed, `None` if no string starts here.
     fn string(&mut self, errors: &mut Errors) -> Option<Option<Token>> {
-        let start = self.at;
+        let start = self.position;
         let (mut is_raw, mut is_bytes, mut prefix) = (false, false, 0);
         while let Some(c) = self.peek(prefix) {
             match c {
@@ -172,35 +178,36 @@ impl Lexer {
         }
         let quote = self.peek(prefix).filter(|c| matches!(c, '"' | '\''))?;
         let is_triple_quoted = (1..3).all(|i| self.peek(prefix + i) == Some(quote));
-        self.at += prefix + if is_triple_quoted { 3 } else { 1 };
-        let body = self.at;
+        self.position += prefix + if is_triple_quoted { 3 } else { 1 };
+        let body = self.position;
         loop {
             match self.peek(0) {
                 None => break,
                 Some('\n' | '\r') if !is_triple_quoted => break,
-                Some('\\') if !is_raw => self.at += 2,
+                Some('\\') if !is_raw => self.position += 2,
                 Some(c) if c == quote && !is_triple_quoted => {
-                    let text = &self.chars[body..self.at];
-                    let token = literal(text, is_raw, is_bytes);
-                    self.at += 1;
-                    return Some(self.checked(token, start, errors));
+                    let text = &self.chars[body..self.position];
+                    let token = unescape_literal(text, is_raw, is_bytes);
+                    self.position += 1;
+                    return Some(self.token_or_placeholder(token, start, errors));
                 }
                 Some(c) if c == quote && (1..3).all(|i| self.peek(i) == Some(quote)) => {
-                    let token = literal(&self.chars[body..self.at], is_raw, is_bytes);
-                    self.at += 3;
-                    return Some(self.checked(token, start, errors));
+                    let token =
+                        unescape_literal(&self.chars[body..self.position], is_raw, is_bytes);
+                    self.position += 3;
+                    return Some(self.token_or_placeholder(token, start, errors));
                 }
-                Some(_) => self.at += 1,
+                Some(_) => self.position += 1,
             }
         }
-        self.at = self.at.min(self.chars.len());
-        let text: String = self.chars[start..self.at].iter().collect();
+        self.position = self.position.min(self.chars.len());
+        let text: String = self.chars[start..self.position].iter().collect();
         let message = format!("Syntax error: token recognition error at: '{text}'");
         errors.add(start as u32, message);
         Some(None)
     }
 
-    fn checked(
+    fn token_or_placeholder(
         &self,
         token: Result<Token, &str>,
         start: usize,
@@ -217,7 +224,7 @@ impl Lexer {
 }
 
 /// The value of a string literal without its quotes.
-fn literal(text: &[char], is_raw: bool, is_bytes: bool) -> Result<Token, &'static str> {
+fn unescape_literal(text: &[char], is_raw: bool, is_bytes: bool) -> Result<Token, &'static str> {
     let (mut string, mut bytes) = (String::new(), Vec::new());
     let mut push = |c: char, is_byte: bool| {
         if is_bytes && is_byte {

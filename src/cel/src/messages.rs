@@ -14,14 +14,14 @@ const JSON_PATCH: &str = "JSONPatch";
 pub(crate) const ESCAPE_KEY: &str = "jsonpatch.escapeKey";
 
 /// The message type of this name.
-pub(crate) fn named(name: &str) -> Option<Type> {
+pub(crate) fn message_type(name: &str) -> Option<Type> {
     let is_part = |rest: &str| rest.is_empty() || rest.starts_with('.');
     let is_known = name == JSON_PATCH || name.strip_prefix(OBJECT).is_some_and(is_part);
     is_known.then(|| Type::Message(name.into()))
 }
 
 /// The type of a field of a message type; `None` if it has no such field.
-pub(crate) fn field(message: &str, field: &str) -> Option<Type> {
+pub(crate) fn field_type(message: &str, field: &str) -> Option<Type> {
     match field {
         _ if message != JSON_PATCH => Some(Type::Dyn),
         "op" | "path" | "from" => Some(Type::String),
@@ -32,7 +32,7 @@ pub(crate) fn field(message: &str, field: &str) -> Option<Type> {
 
 impl Type {
     /// The result type of `applyConfiguration` expressions.
-    pub fn configuration() -> Type {
+    pub fn apply_configuration() -> Type {
         Type::Message(OBJECT.into())
     }
 
@@ -45,16 +45,16 @@ impl Type {
 const NOT_JSON: &str = "the value of the expression is too large, or has parts that are not JSON";
 
 impl Value<'_> {
-    /// Converts the result of an expression of type [`Type::configuration`] to an apply
+    /// Converts the result of an expression of type [`Type::apply_configuration`] to an apply
     /// configuration.
     ///
     /// # Errors
     /// The value cannot be expressed in JSON, or an object's type name does not match the field
     /// that contains it.
-    pub fn to_configuration(&self) -> Result<Json, String> {
+    pub fn to_apply_configuration(&self) -> Result<Json, String> {
         // The conversion bounds size and depth.
         let json = self.to_json().ok_or(NOT_JSON)?;
-        check_names(self)?;
+        check_type_names(self)?;
         Ok(json)
     }
 
@@ -69,7 +69,7 @@ impl Value<'_> {
         while let Some(Ok(operation)) = self.item(index) {
             if let Value::Message(operation) = &operation {
                 let value = operation.fields.get("value");
-                value.map_or(Ok(()), check_names)?;
+                value.map_or(Ok(()), check_type_names)?;
             }
             index += 1;
         }
@@ -84,12 +84,12 @@ impl Value<'_> {
 
 /// Checks that each object's type names the field that contains it: the value of `spec` in
 /// `Object{spec: …}` must be an `Object.spec`.
-fn check_names(value: &Value<'_>) -> Result<(), String> {
+fn check_type_names(value: &Value<'_>) -> Result<(), String> {
     let Value::Message(message) = value else {
         return Ok(());
     };
     let mut errors = Vec::new();
-    collect_errors(value, message.name, &mut errors);
+    collect_type_name_errors(value, message.name, &mut errors);
     match &errors[..] {
         [] => Ok(()),
         errors => Err(format!("type mismatch: {}", errors.join("\n"))),
@@ -97,7 +97,7 @@ fn check_names(value: &Value<'_>) -> Result<(), String> {
 }
 
 /// Lists and maps add nothing to the expected type name.
-fn collect_errors(value: &Value<'_>, expected: &str, errors: &mut Vec<String>) {
+fn collect_type_name_errors(value: &Value<'_>, expected: &str, errors: &mut Vec<String>) {
     match value {
         Value::Message(message) => {
             if message.name != expected {
@@ -105,15 +105,15 @@ fn collect_errors(value: &Value<'_>, expected: &str, errors: &mut Vec<String>) {
                 errors.push(format!("unexpected type name {name:?}, expected {expected:?}, which matches field name path from root Object type"));
             }
             for (field, value) in &message.fields {
-                collect_errors(value, &format!("{expected}.{field}"), errors);
+                collect_type_name_errors(value, &format!("{expected}.{field}"), errors);
             }
         }
         Value::List(items) => items
             .iter()
-            .for_each(|item| collect_errors(item, expected, errors)),
+            .for_each(|item| collect_type_name_errors(item, expected, errors)),
         Value::Map(entries) => entries
             .values()
-            .for_each(|value| collect_errors(value, expected, errors)),
+            .for_each(|value| collect_type_name_errors(value, expected, errors)),
         _ => {}
     }
 }

@@ -51,8 +51,8 @@ impl Opaque {
     /// The size that costs are based on.
     pub(crate) fn size(&self) -> u64 {
         match self {
-            Opaque::Ip(ip) => u64::from(net::bits(*ip) / 8),
-            Opaque::Cidr(cidr) => u64::from(cidr.length).div_ceil(8),
+            Opaque::Ip(ip) => u64::from(net::address_bits(*ip) / 8),
+            Opaque::Cidr(cidr) => u64::from(cidr.prefix_length).div_ceil(8),
             _ => 1,
         }
     }

@@ -1,9 +1,11 @@
 //! The CEL parser: turns source text into a syntax tree of bounded size and height.
 
-use crate::ast::{Call, Element, Entry, Expr, Kind, Literal, Message, MessageField, Select};
+use crate::ast::{
+    Call, Expr, ExprKind, ListElement, Literal, MapEntry, Message, MessageField, Select,
+};
 use crate::error::{CompileError, Errors};
 use crate::escape::{is_keyword, is_reserved};
-use crate::lexer::{Spanned, Token, tokens};
+use crate::lexer::{Spanned, Token, tokenize};
 
 /// The longest expression, in characters.
 const SOURCE_CHARS_MAX: usize = 100_000;
@@ -18,9 +20,9 @@ const CONTAINERS_MAX: u32 = 4096;
 const EXPRESSION_START: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
 /// The parser has stopped; the reason is in its collected errors.
-pub(crate) struct Stopped;
+pub(crate) struct ParseAborted;
 
-pub(crate) type Parsed<T> = Result<T, Stopped>;
+pub(crate) type ParseResult<T> = Result<T, ParseAborted>;
 
 /// Parses an expression. Returns the tree and its number of nodes.
 pub(crate) fn parse(source: &str, allows_bind_macro: bool) -> Result<(Expr, u32), CompileError> {
@@ -32,15 +34,15 @@ pub(crate) fn parse(source: &str, allows_bind_macro: bool) -> Result<(Expr, u32)
             0,
             format!("expression code point size exceeds limit: {limit}"),
         );
-        return Err(errors.result("", ()).expect_err("an error was added"));
+        return Err(errors.into_result("", ()).expect_err("an error was added"));
     }
-    let tokens = tokens(source, &mut errors);
+    let tokens = tokenize(source, &mut errors);
     let mut parser = Parser {
         tokens,
-        position: 0,
+        token_index: 0,
         nesting: 0,
-        ids: 0,
-        containers: 0,
+        node_count: 0,
+        container_count: 0,
         errors,
         allows_bind_macro,
     };
@@ -50,15 +52,15 @@ pub(crate) fn parse(source: &str, allows_bind_macro: bool) -> Result<(Expr, u32)
             return Ok(tree);
         }
         let is_last =
-            (parser.tokens.get(parser.position + 1)).is_some_and(|t| t.token == Token::End);
+            (parser.tokens.get(parser.token_index + 1)).is_some_and(|t| t.token == Token::End);
         let problem = if is_last { "extraneous" } else { "mismatched" };
         Err(parser.unexpected(problem, "<EOF>"))
     });
-    let nodes = parser.ids;
+    let nodes = parser.node_count;
     match tree {
-        Ok(tree) => parser.errors.result(source, (tree, nodes)),
-        Err(Stopped) => {
-            let refused = parser.errors.result(source, ());
+        Ok(tree) => parser.errors.into_result(source, (tree, nodes)),
+        Err(ParseAborted) => {
+            let refused = parser.errors.into_result(source, ());
             Err(refused.expect_err("a parser stops at an error"))
         }
     }
@@ -66,39 +68,39 @@ pub(crate) fn parse(source: &str, allows_bind_macro: bool) -> Result<(Expr, u32)
 
 pub(crate) struct Parser {
     tokens: Vec<Spanned>,
-    position: usize,
+    token_index: usize,
     nesting: u16,
-    ids: u32,
+    node_count: u32,
     /// The number of nodes that count for [`CONTAINERS_MAX`].
-    containers: u32,
+    container_count: u32,
     errors: Errors,
     pub(crate) allows_bind_macro: bool,
 }
 
 impl Parser {
     fn peek(&self) -> &Spanned {
-        &self.tokens[self.position]
+        &self.tokens[self.token_index]
     }
 
     fn advance(&mut self) -> Spanned {
         let token = self.peek().clone();
-        self.position = (self.position + 1).min(self.tokens.len() - 1);
+        self.token_index = (self.token_index + 1).min(self.tokens.len() - 1);
         token
     }
 
-    fn is(&self, symbol: &str) -> bool {
+    fn next_is(&self, symbol: &str) -> bool {
         matches!(self.peek().token, Token::Symbol(s) if s == symbol)
     }
 
     fn accept(&mut self, symbol: &str) -> bool {
-        let found = self.is(symbol);
+        let found = self.next_is(symbol);
         if found {
             self.advance();
         }
         found
     }
 
-    fn expect(&mut self, symbol: &str) -> Parsed<()> {
+    fn expect(&mut self, symbol: &str) -> ParseResult<()> {
         if self.accept(symbol) {
             return Ok(());
         }
@@ -111,61 +113,66 @@ impl Parser {
                 found.text
             )
         };
-        Err(self.fail(found.at, message))
+        Err(self.fail(found.position, message))
     }
 
-    fn unexpected(&mut self, problem: &str, expected: &str) -> Stopped {
-        let Spanned { at, text, .. } = self.peek().clone();
+    fn unexpected(&mut self, problem: &str, expected: &str) -> ParseAborted {
+        let Spanned { position, text, .. } = self.peek().clone();
         self.fail(
-            at,
+            position,
             format!("Syntax error: {problem} input '{text}' expecting {expected}"),
         )
     }
 
-    pub(crate) fn fail(&mut self, at: u32, message: impl Into<String>) -> Stopped {
-        self.errors.add(at, message);
-        Stopped
+    pub(crate) fn fail(&mut self, position: u32, message: impl Into<String>) -> ParseAborted {
+        self.errors.add(position, message);
+        ParseAborted
     }
 
     /// Creates a node at this source position, within the limits on height and containers.
-    pub(crate) fn node(&mut self, at: u32, kind: Kind) -> Parsed<Expr> {
+    pub(crate) fn new_node(&mut self, position: u32, kind: ExprKind) -> ParseResult<Expr> {
         let child_height = kind.children().into_iter().map(|child| child.height).max();
         let height = 1 + child_height.unwrap_or(0);
         if height > DEPTH_MAX {
             let message = format!("expression recursion limit exceeded: {DEPTH_MAX}");
-            return Err(self.fail(at, message));
+            return Err(self.fail(position, message));
         }
         let is_constant = kind.is_constant();
-        self.containers += u32::from(!is_constant && kind.builds_container());
-        if self.containers > CONTAINERS_MAX {
+        self.container_count += u32::from(!is_constant && kind.builds_container());
+        if self.container_count > CONTAINERS_MAX {
             let message = format!(
                 "expression builds more than {CONTAINERS_MAX} lists, maps and optional values"
             );
-            return Err(self.fail(at, message));
+            return Err(self.fail(position, message));
         }
-        self.ids += 1;
+        self.node_count += 1;
         Ok(Expr {
-            id: self.ids - 1,
-            at,
+            id: self.node_count - 1,
+            position,
             height,
             is_constant,
             kind,
         })
     }
 
-    pub(crate) fn ident(&mut self, at: u32, name: &str) -> Parsed<Expr> {
-        self.node(at, Kind::Ident(name.to_owned()))
+    pub(crate) fn ident(&mut self, position: u32, name: &str) -> ParseResult<Expr> {
+        self.new_node(position, ExprKind::Ident(name.to_owned()))
     }
 
-    pub(crate) fn literal(&mut self, at: u32, literal: Literal) -> Parsed<Expr> {
-        self.node(at, Kind::Literal(literal))
+    pub(crate) fn literal(&mut self, position: u32, literal: Literal) -> ParseResult<Expr> {
+        self.new_node(position, ExprKind::Literal(literal))
     }
 
-    pub(crate) fn call(&mut self, at: u32, function: &str, args: Vec<Expr>) -> Parsed<Expr> {
+    pub(crate) fn call(
+        &mut self,
+        position: u32,
+        function: &str,
+        args: Vec<Expr>,
+    ) -> ParseResult<Expr> {
         let function = function.to_owned();
-        self.node(
-            at,
-            Kind::Call(Box::new(Call {
+        self.new_node(
+            position,
+            ExprKind::Call(Box::new(Call {
                 function,
                 target: None,
                 args,
@@ -175,15 +182,15 @@ impl Parser {
 
     pub(crate) fn member_call(
         &mut self,
-        at: u32,
+        position: u32,
         function: &str,
         target: Expr,
         args: Vec<Expr>,
-    ) -> Parsed<Expr> {
+    ) -> ParseResult<Expr> {
         let (function, target) = (function.to_owned(), Some(target));
-        self.node(
-            at,
-            Kind::Call(Box::new(Call {
+        self.new_node(
+            position,
+            ExprKind::Call(Box::new(Call {
                 function,
                 target,
                 args,
@@ -191,20 +198,20 @@ impl Parser {
         )
     }
 
-    fn expression(&mut self) -> Parsed<Expr> {
+    fn expression(&mut self) -> ParseResult<Expr> {
         self.nesting += 1;
         if self.nesting > DEPTH_MAX {
-            let at = self.peek().at;
+            let position = self.peek().position;
             let message = format!("expression recursion limit exceeded: {DEPTH_MAX}");
-            return Err(self.fail(at, message));
+            return Err(self.fail(position, message));
         }
         let condition = self.binary(1)?;
-        let result = if self.is("?") {
-            let at = self.advance().at;
+        let result = if self.next_is("?") {
+            let position = self.advance().position;
             let yes = self.binary(1)?;
             self.expect(":")?;
             let no = self.expression()?;
-            self.call(at, "_?_:_", vec![condition, yes, no])?
+            self.call(position, "_?_:_", vec![condition, yes, no])?
         } else {
             condition
         };
@@ -233,58 +240,58 @@ impl Parser {
         })
     }
 
-    fn binary(&mut self, precedence_min: u8) -> Parsed<Expr> {
+    fn binary(&mut self, precedence_min: u8) -> ParseResult<Expr> {
         let mut left = self.unary()?;
         while let Some((function, precedence)) = self.operator() {
             if precedence < precedence_min {
                 break;
             }
-            let mut positions = vec![self.advance().at];
+            let mut positions = vec![self.advance().position];
             let mut terms = vec![left, self.binary(precedence + 1)?];
             // Chains of `||` or `&&` become one balanced tree.
             if precedence <= 2 {
                 while self.operator().is_some_and(|(f, _)| f == function) {
-                    positions.push(self.advance().at);
+                    positions.push(self.advance().position);
                     terms.push(self.binary(precedence + 1)?);
                 }
             }
-            left = self.balanced(function, terms, positions)?;
+            left = self.balanced_tree(function, terms, positions)?;
         }
         Ok(left)
     }
 
     /// Builds a balanced tree from the terms of one logical operator, to keep its height low.
-    fn balanced(
+    fn balanced_tree(
         &mut self,
         function: &str,
         mut terms: Vec<Expr>,
         mut positions: Vec<u32>,
-    ) -> Parsed<Expr> {
+    ) -> ParseResult<Expr> {
         let middle = terms.len() / 2;
         let right = terms.split_off(middle);
         let right_positions = positions.split_off(middle);
-        let (Some(at), false) = (positions.pop(), terms.is_empty()) else {
-            return right.into_iter().next().ok_or(Stopped);
+        let (Some(position), false) = (positions.pop(), terms.is_empty()) else {
+            return right.into_iter().next().ok_or(ParseAborted);
         };
-        let left = self.balanced(function, terms, positions)?;
-        let right = self.balanced(function, right, right_positions)?;
-        self.call(at, function, vec![left, right])
+        let left = self.balanced_tree(function, terms, positions)?;
+        let right = self.balanced_tree(function, right, right_positions)?;
+        self.call(position, function, vec![left, right])
     }
 
-    fn unary(&mut self) -> Parsed<Expr> {
+    fn unary(&mut self) -> ParseResult<Expr> {
         for (symbol, function) in [("!", "!_"), ("-", "-_")] {
-            if !self.is(symbol) || self.is_negative_number() {
+            if !self.next_is(symbol) || self.is_negative_number() {
                 continue;
             }
-            let at = self.advance().at;
+            let position = self.advance().position;
             let mut odd = true;
-            while self.is(symbol) && !self.is_negative_number() {
+            while self.next_is(symbol) && !self.is_negative_number() {
                 self.advance();
                 odd = !odd;
             }
             let operand = self.member()?;
             return if odd {
-                self.call(at, function, vec![operand])
+                self.call(position, function, vec![operand])
             } else {
                 Ok(operand)
             };
@@ -293,60 +300,60 @@ impl Parser {
     }
 
     fn is_negative_number(&self) -> bool {
-        let next = self.tokens.get(self.position + 1).map(|t| &t.token);
-        self.is("-") && matches!(next, Some(Token::Int(_) | Token::Double(_)))
+        let next = self.tokens.get(self.token_index + 1).map(|t| &t.token);
+        self.next_is("-") && matches!(next, Some(Token::Int(_) | Token::Double(_)))
     }
 
-    fn member(&mut self) -> Parsed<Expr> {
+    fn member(&mut self) -> ParseResult<Expr> {
         let mut operand = self.primary()?;
         loop {
-            if self.is(".") {
+            if self.next_is(".") {
                 operand = self.selection(operand)?;
-            } else if self.is("[") {
-                let at = self.advance().at;
+            } else if self.next_is("[") {
+                let position = self.advance().position;
                 let function = if self.accept("?") { "_[?_]" } else { "_[_]" };
                 let index = self.expression()?;
                 self.expect("]")?;
-                operand = self.call(at, function, vec![operand, index])?;
-            } else if self.is("{") {
+                operand = self.call(position, function, vec![operand, index])?;
+            } else if self.next_is("{") {
                 let Some(name) = qualified_name(&operand) else {
                     return Ok(operand);
                 };
-                let at = self.advance().at;
+                let position = self.advance().position;
                 let fields = self.message_fields()?;
                 let message = Box::new(Message { name, fields });
-                operand = self.node(at, Kind::Message(message))?;
+                operand = self.new_node(position, ExprKind::Message(message))?;
             } else {
                 return Ok(operand);
             }
         }
     }
 
-    fn selection(&mut self, operand: Expr) -> Parsed<Expr> {
-        let at = self.advance().at;
+    fn selection(&mut self, operand: Expr) -> ParseResult<Expr> {
+        let position = self.advance().position;
         let is_optional = self.accept("?");
-        let name_at = self.peek().at;
+        let name_at = self.peek().position;
         let field = self.field_name()?;
         if is_optional {
             let field = self.literal(name_at, Literal::String(field))?;
-            return self.call(at, "_?._", vec![operand, field]);
+            return self.call(position, "_?._", vec![operand, field]);
         }
-        if self.is("(") {
-            let at = self.advance().at;
+        if self.next_is("(") {
+            let position = self.advance().position;
             let args = self.arguments(")")?;
-            return self.receiver_call(at, &field, operand, args);
+            return self.member_call_or_macro(position, &field, operand, args);
         }
-        self.node(
-            at,
-            Kind::Select(Box::new(Select {
+        self.new_node(
+            position,
+            ExprKind::Select(Box::new(Select {
                 operand,
                 field,
-                test: false,
+                is_presence_test: false,
             })),
         )
     }
 
-    fn field_name(&mut self) -> Parsed<String> {
+    fn field_name(&mut self) -> ParseResult<String> {
         let name = self.advance();
         let message = match name.token {
             Token::Ident(field) if !is_keyword(&field) => return Ok(field),
@@ -356,10 +363,10 @@ impl Parser {
                 format!("Syntax error: {problem} expecting IDENTIFIER")
             }
         };
-        Err(self.fail(name.at, message))
+        Err(self.fail(name.position, message))
     }
 
-    fn arguments(&mut self, end: &str) -> Parsed<Vec<Expr>> {
+    fn arguments(&mut self, end: &str) -> ParseResult<Vec<Expr>> {
         let mut args = Vec::new();
         if !self.accept(end) {
             args.push(self.expression()?);
@@ -371,17 +378,17 @@ impl Parser {
         Ok(args)
     }
 
-    fn message_fields(&mut self) -> Parsed<Vec<MessageField>> {
+    fn message_fields(&mut self) -> ParseResult<Vec<MessageField>> {
         let mut fields = Vec::new();
         while !self.accept("}") {
             let optional = self.accept("?");
             let name = self.field_name()?;
-            let at = self.peek().at;
+            let position = self.peek().position;
             self.expect(":")?;
             let value = self.expression()?;
             fields.push(MessageField {
                 name,
-                at,
+                position,
                 value,
                 optional,
             });
@@ -393,9 +400,9 @@ impl Parser {
         Ok(fields)
     }
 
-    fn primary(&mut self) -> Parsed<Expr> {
+    fn primary(&mut self) -> ParseResult<Expr> {
         let token = self.peek().clone();
-        let at = token.at;
+        let position = token.position;
         match token.token {
             Token::Symbol("(") => {
                 self.advance();
@@ -406,41 +413,43 @@ impl Parser {
             Token::Symbol("[") => {
                 self.advance();
                 let items = self.list_items()?;
-                self.node(at, Kind::List(items))
+                self.new_node(position, ExprKind::List(items))
             }
             Token::Symbol("{") => {
                 self.advance();
                 let entries = self.map_entries()?;
-                self.node(at, Kind::Map(entries))
+                self.new_node(position, ExprKind::Map(entries))
             }
             Token::Symbol(".") => {
                 self.advance();
-                self.name(".")
+                self.identifier_or_call(".")
             }
-            Token::Ident(_) => self.name(""),
+            Token::Ident(_) => self.identifier_or_call(""),
             Token::Symbol("-") => {
                 self.advance();
                 let number = self.advance().token;
-                self.number(at, "-", number)
+                self.number(position, "-", number)
             }
             Token::Int(_) | Token::Uint(_) | Token::Double(_) => {
                 self.advance();
-                self.number(at, "", token.token)
+                self.number(position, "", token.token)
             }
             Token::String(text) => {
                 self.advance();
-                self.literal(at, Literal::String(text))
+                self.literal(position, Literal::String(text))
             }
             Token::Bytes(bytes) => {
                 self.advance();
-                self.literal(at, Literal::Bytes(bytes))
+                self.literal(position, Literal::Bytes(bytes))
             }
             Token::End | Token::Symbol(_) => Err(self.unexpected("mismatched", EXPRESSION_START)),
         }
     }
 
-    fn name(&mut self, dot: &str) -> Parsed<Expr> {
-        let Spanned { token, at, .. } = self.peek().clone();
+    fn identifier_or_call(&mut self, dot: &str) -> ParseResult<Expr> {
+        let Spanned {
+            token, position, ..
+        } = self.peek().clone();
         let Token::Ident(name) = token else {
             return Err(self.unexpected("mismatched", "IDENTIFIER"));
         };
@@ -449,24 +458,24 @@ impl Parser {
         }
         self.advance();
         match name.as_str() {
-            "true" => return self.literal(at, Literal::Bool(true)),
-            "false" => return self.literal(at, Literal::Bool(false)),
-            "null" => return self.literal(at, Literal::Null),
+            "true" => return self.literal(position, Literal::Bool(true)),
+            "false" => return self.literal(position, Literal::Bool(false)),
+            "null" => return self.literal(position, Literal::Null),
             _ => {}
         }
         if is_reserved(&name) {
-            return Err(self.fail(at, format!("reserved identifier: {name}")));
+            return Err(self.fail(position, format!("reserved identifier: {name}")));
         }
         let name = format!("{dot}{name}");
-        if self.is("(") {
-            let at = self.advance().at;
+        if self.next_is("(") {
+            let position = self.advance().position;
             let args = self.arguments(")")?;
-            return self.global_call(at, &name, args);
+            return self.global_call_or_macro(position, &name, args);
         }
-        self.ident(at, &name)
+        self.ident(position, &name)
     }
 
-    fn number(&mut self, at: u32, sign: &str, token: Token) -> Parsed<Expr> {
+    fn number(&mut self, position: u32, sign: &str, token: Token) -> ParseResult<Expr> {
         let (literal, name) = match token {
             Token::Int(text) => {
                 let hex = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"));
@@ -491,17 +500,17 @@ impl Parser {
             _ => (None, "number"),
         };
         match literal {
-            Some(literal) => self.literal(at, literal),
-            None => Err(self.fail(at, format!("invalid {name} literal"))),
+            Some(literal) => self.literal(position, literal),
+            None => Err(self.fail(position, format!("invalid {name} literal"))),
         }
     }
 
-    fn list_items(&mut self) -> Parsed<Vec<Element>> {
+    fn list_items(&mut self) -> ParseResult<Vec<ListElement>> {
         let mut items = Vec::new();
         while !self.accept("]") {
             let optional = self.accept("?");
             let value = self.expression()?;
-            items.push(Element { value, optional });
+            items.push(ListElement { value, optional });
             if !self.accept(",") {
                 self.expect("]")?;
                 break;
@@ -510,14 +519,14 @@ impl Parser {
         Ok(items)
     }
 
-    fn map_entries(&mut self) -> Parsed<Vec<Entry>> {
+    fn map_entries(&mut self) -> ParseResult<Vec<MapEntry>> {
         let mut entries = Vec::new();
         while !self.accept("}") {
             let optional = self.accept("?");
             let key = self.expression()?;
             self.expect(":")?;
             let value = self.expression()?;
-            entries.push(Entry {
+            entries.push(MapEntry {
                 key,
                 value,
                 optional,
@@ -536,12 +545,12 @@ pub(crate) fn qualified_name(mut expr: &Expr) -> Option<String> {
     let mut parts = Vec::new();
     loop {
         match &expr.kind {
-            Kind::Ident(name) => {
+            ExprKind::Ident(name) => {
                 parts.push(name.as_str());
                 parts.reverse();
                 return Some(parts.join("."));
             }
-            Kind::Select(select) if !select.test => {
+            ExprKind::Select(select) if !select.is_presence_test => {
                 parts.push(&select.field);
                 expr = &select.operand;
             }

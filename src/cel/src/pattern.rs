@@ -19,7 +19,7 @@ pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
 
 /// Compiles a constant pattern of an expression, and subtracts its size from `bytes_left`. Returns `None` if the pattern is not valid or
 /// does not fit; after a pattern that does not fit, no bytes are left.
-pub(crate) fn compile_within(pattern: &str, bytes_left: &mut usize) -> Option<Regex> {
+pub(crate) fn compile_within_budget(pattern: &str, bytes_left: &mut usize) -> Option<Regex> {
     let translated = translate(pattern).ok()?;
     let available = std::mem::take(bytes_left);
     let mut sizes = SIZE_STEPS

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use regex::Regex;
 
-use crate::ast::{Expr, Kind, Literal};
+use crate::ast::{Expr, ExprKind, Literal};
 use crate::budget::Budget;
 use crate::check::check;
 use crate::environment::Environment;
@@ -28,7 +28,7 @@ pub struct Program {
     result_type: Type,
     variables: BTreeSet<String>,
     patterns: HashMap<String, Regex>,
-    cost_max: u64,
+    estimated_cost_max: u64,
 }
 
 /// The result and the cost of an evaluation.
@@ -58,7 +58,7 @@ impl Program {
             result_type,
             variables: checked.variables,
             patterns: checked.patterns,
-            cost_max,
+            estimated_cost_max: cost_max,
         })
     }
 
@@ -68,7 +68,7 @@ impl Program {
     }
 
     /// Whether the expression reads a variable.
-    pub fn reads(&self, variable: &str) -> bool {
+    pub fn reads_variable(&self, variable: &str) -> bool {
         self.variables.contains(variable)
     }
 
@@ -78,15 +78,16 @@ impl Program {
     }
 
     /// Whether the expression reads a field of a variable by its name, as in `claims.email` or `claims.?email`.
-    pub fn selects(&self, variable: &str, field: &str) -> bool {
-        let is_variable = |expr: &Expr| matches!(&expr.kind, Kind::Ident(name) if name == variable);
+    pub fn selects_field(&self, variable: &str, field: &str) -> bool {
+        let is_variable =
+            |expr: &Expr| matches!(&expr.kind, ExprKind::Ident(name) if name == variable);
         let is_field =
-            |expr: &Expr| matches!(&expr.kind, Kind::Literal(Literal::String(s)) if s == field);
+            |expr: &Expr| matches!(&expr.kind, ExprKind::Literal(Literal::String(s)) if s == field);
         let mut unvisited = vec![&self.tree];
         while let Some(expr) = unvisited.pop() {
             let is_selection = match &expr.kind {
-                Kind::Select(s) => s.field == field && is_variable(&s.operand),
-                Kind::Call(c) if c.function == "_?._" => {
+                ExprKind::Select(s) => s.field == field && is_variable(&s.operand),
+                ExprKind::Call(c) if c.function == "_?._" => {
                     matches!(&c.args[..], [operand, name] if is_variable(operand) && is_field(name))
                 }
                 _ => false,
@@ -100,8 +101,8 @@ impl Program {
     }
 
     /// The worst-case cost, by the size bounds that the declaration of `self` (or of `device`) sets.
-    pub fn cost_max(&self) -> u64 {
-        self.cost_max
+    pub fn estimated_cost_max(&self) -> u64 {
+        self.estimated_cost_max
     }
 
     /// Evaluates the expression. `resolve` returns the value of a declared variable, and is called
@@ -117,7 +118,7 @@ impl Program {
         let value = value.and_then(|v| v.check_nesting(&mut evaluation.budget).map(|()| v));
         Outcome {
             value,
-            cost: evaluation.budget.total(),
+            cost: evaluation.budget.total_cost(),
         }
     }
 }

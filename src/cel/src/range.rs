@@ -20,7 +20,7 @@ impl Range {
         }
     }
 
-    fn each(self, other: Range, operation: fn(u64, u64) -> u64) -> Range {
+    fn combine_bounds(self, other: Range, operation: fn(u64, u64) -> u64) -> Range {
         Range {
             min: operation(self.min, other.min),
             max: operation(self.max, other.max),
@@ -28,11 +28,11 @@ impl Range {
     }
 
     pub(crate) fn add(self, other: Range) -> Range {
-        self.each(other, u64::saturating_add)
+        self.combine_bounds(other, u64::saturating_add)
     }
 
     pub(crate) fn multiply(self, other: Range) -> Range {
-        self.each(other, u64::saturating_mul)
+        self.combine_bounds(other, u64::saturating_mul)
     }
 
     /// The smallest range that contains both ranges.

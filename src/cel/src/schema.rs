@@ -24,10 +24,10 @@ impl Declaration {
 fn declare(schema: &Value, is_resource: bool, depth: usize) -> Option<Declaration> {
     let is_set = |key: &str| schema.get(key).and_then(Value::as_bool) == Some(true);
     if is_set("x-kubernetes-int-or-string") {
-        let elements_max = length_max(schema).unwrap_or(REQUEST_BYTES_MAX - 2);
+        let elements_max = string_bytes_max(schema).unwrap_or(REQUEST_BYTES_MAX - 2);
         return Some(Declaration {
             elements_max,
-            ..Declaration::simple(Type::Dyn, 1)
+            ..Declaration::with_min_size(Type::Dyn, 1)
         });
     }
     if depth > DEPTH_MAX {
@@ -43,9 +43,9 @@ fn declare(schema: &Value, is_resource: bool, depth: usize) -> Option<Declaratio
             }
         }
         "string" => Some(declare_string(schema)),
-        "boolean" => Some(Declaration::simple(Type::Bool, 4)),
-        "number" => Some(Declaration::simple(Type::Double, 1)),
-        "integer" => Some(Declaration::simple(Type::Int, 1)),
+        "boolean" => Some(Declaration::with_min_size(Type::Bool, 4)),
+        "number" => Some(Declaration::with_min_size(Type::Double, 1)),
+        "integer" => Some(Declaration::with_min_size(Type::Int, 1)),
         _ => None,
     }
 }
@@ -54,14 +54,14 @@ fn text<'a>(schema: &'a Value, key: &str) -> &'a str {
     schema.get(key).and_then(Value::as_str).unwrap_or("")
 }
 
-fn bound(schema: &Value, key: &str) -> Option<u64> {
+fn integer_keyword(schema: &Value, key: &str) -> Option<u64> {
     let bound = schema.get(key)?.as_i64()?;
     Some(u64::try_from(bound).unwrap_or(0))
 }
 
 /// `maxLength` counts characters, which can take four bytes.
-fn length_max(schema: &Value) -> Option<u64> {
-    bound(schema, "maxLength").map(|l| l.saturating_mul(4))
+fn string_bytes_max(schema: &Value) -> Option<u64> {
+    integer_keyword(schema, "maxLength").map(|l| l.saturating_mul(4))
 }
 
 fn declare_child(schema: &Value, depth: usize) -> Option<Declaration> {
@@ -81,10 +81,10 @@ fn declare_list(schema: &Value, depth: usize) -> Option<Declaration> {
     };
     let items_per_request = (REQUEST_BYTES_MAX - 2) / (item.bytes_min + 1);
     Some(Declaration {
-        elements_max: bound(schema, "maxItems").unwrap_or(items_per_request),
+        elements_max: integer_keyword(schema, "maxItems").unwrap_or(items_per_request),
         element: Some(Arc::new(item.clone())),
         list_kind,
-        ..Declaration::simple(Type::list(item.kind), 2)
+        ..Declaration::with_min_size(Type::list(item.value_type), 2)
     })
 }
 
@@ -93,9 +93,9 @@ fn declare_map(schema: &Value, values: &Value, depth: usize) -> Option<Declarati
     // An entry has quotes, a colon, a comma and a key of two bytes at least.
     let entries_per_request = (REQUEST_BYTES_MAX - 2) / (value.bytes_min + 6);
     Some(Declaration {
-        elements_max: bound(schema, "maxProperties").unwrap_or(entries_per_request),
+        elements_max: integer_keyword(schema, "maxProperties").unwrap_or(entries_per_request),
         element: Some(Arc::new(value.clone())),
-        ..Declaration::simple(Type::map(Type::String, value.kind), 2)
+        ..Declaration::with_min_size(Type::map(Type::String, value.value_type), 2)
     })
 }
 
@@ -106,7 +106,7 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
     let mut bytes_min = 2;
     let mut fields = BTreeMap::new();
     let properties = schema.get("properties").and_then(Value::as_object);
-    let is_resource = is_resource && !declares_names(schema);
+    let is_resource = is_resource && !declares_type_and_object_meta(schema);
     for (key, property) in properties.into_iter().flatten() {
         if is_resource && matches!(key.as_str(), "apiVersion" | "kind" | "metadata") {
             continue;
@@ -119,18 +119,30 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
         }
         if let Some(name) = escape(key) {
             let key = key.clone();
-            fields.insert(name, Field { key, declaration });
+            fields.insert(
+                name,
+                Field {
+                    json_key: key,
+                    declaration,
+                },
+            );
         }
     }
     if is_resource {
         let field = |key: &str, declaration| {
             let key = key.to_owned();
-            (key.clone(), Field { key, declaration })
+            (
+                key.clone(),
+                Field {
+                    json_key: key,
+                    declaration,
+                },
+            )
         };
         let string = || declare_string(&Value::Null);
         let names = ["name", "generateName"].map(|key| field(key, string()));
         let metadata = Object::new("object", names.into());
-        let metadata = Declaration::simple(Type::Object(Arc::new(metadata)), 2);
+        let metadata = Declaration::with_min_size(Type::Object(Arc::new(metadata)), 2);
         fields.extend([
             field("apiVersion", string()),
             field("kind", string()),
@@ -138,11 +150,11 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
         ]);
     }
     let object = Object::new("object", fields);
-    Declaration::simple(Type::Object(Arc::new(object)), bytes_min)
+    Declaration::with_min_size(Type::Object(Arc::new(object)), bytes_min)
 }
 
 /// Whether a resource's schema already declares `apiVersion`, `kind` and the names in `metadata`.
-fn declares_names(schema: &Value) -> bool {
+fn declares_type_and_object_meta(schema: &Value) -> bool {
     let has_type = |path: &str, kind: &str| {
         schema
             .pointer(path)
@@ -158,13 +170,13 @@ fn declares_names(schema: &Value) -> bool {
 fn declare_string(schema: &Value) -> Declaration {
     let bounded = |kind, bytes_min, elements_max| Declaration {
         elements_max,
-        ..Declaration::simple(kind, bytes_min)
+        ..Declaration::with_min_size(kind, bytes_min)
     };
     // Two bytes are the quotes. The numbers below are upstream's minimum size in JSON and maximum size for each format.
     let longest = REQUEST_BYTES_MAX - 2;
     match text(schema, "format") {
         "byte" => {
-            let length = bound(schema, "maxLength").unwrap_or(longest);
+            let length = integer_keyword(schema, "maxLength").unwrap_or(longest);
             bounded(Type::Bytes, 2, length)
         }
         "duration" => bounded(Type::Duration, 3, 32),
@@ -177,7 +189,9 @@ fn declare_string(schema: &Value) -> Declaration {
                 let lengths = c.iter().filter_map(Value::as_str).map(str::len);
                 lengths.max().unwrap_or(0) as u64
             });
-            let length = length_max(schema).or(longest_choice).unwrap_or(longest);
+            let length = string_bytes_max(schema)
+                .or(longest_choice)
+                .unwrap_or(longest);
             bounded(Type::String, 2, length)
         }
     }

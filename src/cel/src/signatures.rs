@@ -16,7 +16,7 @@ pub(crate) struct Signature {
     /// The argument types. For a member function the first is the receiver.
     pub(crate) args: Vec<Type>,
     pub(crate) result: Type,
-    pub(crate) variables: u32,
+    pub(crate) type_variable_count: u32,
 }
 
 /// The signatures of a function, or `None` if there is no such function.
@@ -30,7 +30,7 @@ static FUNCTIONS: LazyLock<HashMap<String, Vec<Signature>>> = LazyLock::new(|| {
         let (name, signature) = parse(line);
         functions.entry(name).or_default().push(signature);
     };
-    for line in FIXED.lines().filter(|l| !l.is_empty()) {
+    for line in SIGNATURE_TABLE.lines().filter(|l| !l.is_empty()) {
         add(line);
     }
     for (function, name) in [
@@ -106,7 +106,7 @@ const TIMESTAMP_PARTS: [&str; 10] = [
 ];
 
 /// One overload per line: id, `M` (member) or `F` (free function), name, arguments (`-` for none), result. `A` and `B` are type variables.
-const FIXED: &str = "
+const SIGNATURE_TABLE: &str = "
 conditional F _?_:_ bool,A,A A
 logical_and F _&&_ bool,bool bool
 logical_or F _||_ bool,bool bool
@@ -330,7 +330,7 @@ fn parse(line: &str) -> (String, Signature) {
         is_member: member == "M",
         args: types,
         result: parse_type(result, &mut variables).0,
-        variables,
+        type_variable_count: variables,
     };
     (name.to_owned(), signature)
 }

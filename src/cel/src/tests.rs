@@ -38,13 +38,13 @@ fn object() -> Json {
 
 fn compile(source: &str) -> Result<Program, CompileError> {
     let declaration = Declaration::from_schema(&schema(), false).expect("an object is declared");
-    let environment = (Environment::new().with("self", declaration))
-        .with("any", Declaration::dynamic())
-        .with("variables.v", Declaration::dynamic());
+    let environment = (Environment::new().with_variable("self", declaration))
+        .with_variable("any", Declaration::dynamic())
+        .with_variable("variables.v", Declaration::dynamic());
     Program::compile(&environment, source)
 }
 
-fn evaluate_within(source: &str, cost_max: u64) -> (Result<Json, EvaluationError>, u64) {
+fn evaluate_with_cost_limit(source: &str, cost_max: u64) -> (Result<Json, EvaluationError>, u64) {
     let program = compile(source).unwrap_or_else(|e| panic!("{source}\n{e}"));
     let declaration = Declaration::from_schema(&schema(), false).expect("an object is declared");
     let object = object();
@@ -60,11 +60,11 @@ fn evaluate_within(source: &str, cost_max: u64) -> (Result<Json, EvaluationError
 }
 
 fn evaluate(source: &str) -> Json {
-    let (value, _) = evaluate_within(source, 1_000_000);
+    let (value, _) = evaluate_with_cost_limit(source, 1_000_000);
     value.unwrap_or_else(|e| panic!("{source}: {e}"))
 }
 
-fn problem(source: &str) -> String {
+fn compile_error(source: &str) -> String {
     match compile(source) {
         Ok(_) => panic!("{source} was accepted"),
         Err(error) => error.to_string(),
@@ -72,7 +72,7 @@ fn problem(source: &str) -> String {
 }
 
 /// Each line is an expression that is true.
-const TRUE: &str = r#"
+const TRUE_EXPRESSIONS: &str = r#"
 1 + 2 * 3 == 7 && 7 % 4 == 3 && -7 / 2 == -3 && 2 - 1 - 1 == 0
 0x10 == 16 && 1u + 2u == 3u && 1.5e1 == 15.0 && .5 + .5 == 1.0
 !false && !!true && - -1 == 1 && 1 - -1 == 2
@@ -129,9 +129,9 @@ variables.v == 7 && .any.n == 3 && {1: 'a', 2: 'b'}.size() == 2 // a comment
 #[test]
 fn expressions_are_true() {
     let mut wrong = Vec::new();
-    for source in TRUE.lines().filter(|l| !l.is_empty()) {
+    for source in TRUE_EXPRESSIONS.lines().filter(|l| !l.is_empty()) {
         match compile(source) {
-            Ok(_) => match evaluate_within(source, 1_000_000).0 {
+            Ok(_) => match evaluate_with_cost_limit(source, 1_000_000).0 {
                 Ok(Json::Bool(true)) => {}
                 other => wrong.push(format!("{source}: {other:?}")),
             },
@@ -164,7 +164,7 @@ fn evaluations_fail_with_a_reason() {
             "strconv.ParseInt: parsing \"a\": invalid syntax",
         ),
     ] {
-        let (value, _) = evaluate_within(source, 1_000_000);
+        let (value, _) = evaluate_with_cost_limit(source, 1_000_000);
         assert_eq!(value, Err(EvaluationError::new(reason)), "{source}");
     }
 }
@@ -187,25 +187,26 @@ fn invalid_expressions_are_refused_with_their_position() {
         ("self.n.all(x, true)", "ERROR: <input>:1:5: expression of type 'int' cannot be range of a comprehension (must be list, map, or dynamic)\n | self.n.all(x, true)\n | ....^".into()),
         ("has(self)", "ERROR: <input>:1:5: invalid argument to has() macro\n | has(self)\n | ....^".into()),
     ] {
-        assert_eq!(problem(source), message, "{source}");
+        assert_eq!(compile_error(source), message, "{source}");
     }
 }
 
 #[test]
 fn an_evaluation_stops_at_its_cost_limit() {
     let source = "lists.range(100).all(a, lists.range(100).all(b, lists.range(100).all(c, true || 1 / 0 == 1)))";
-    let (value, cost) = evaluate_within(source, 10_000);
+    let (value, cost) = evaluate_with_cost_limit(source, 10_000);
     assert_eq!(value, Err(EvaluationError::CostLimit));
     assert!(cost < 10_100, "{cost}");
-    let (value, _) = evaluate_within("lists.range(9223372036854775807).size() > 0", 10_000);
+    let (value, _) =
+        evaluate_with_cost_limit("lists.range(9223372036854775807).size() > 0", 10_000);
     assert_eq!(value, Err(EvaluationError::CostLimit));
     // The cost limit stops the evaluation even where `||` would absorb other errors.
-    let (value, _) = evaluate_within("lists.range(20000).size() == 1 || true", 10_000);
+    let (value, _) = evaluate_with_cost_limit("lists.range(20000).size() == 1 || true", 10_000);
     assert_eq!(value, Err(EvaluationError::CostLimit));
 }
 
 #[test]
-fn costs_are_those_of_upstream() {
+fn costs_match_upstream() {
     for (source, cost) in [
         ("self.n == 3", 3),
         ("has(self.n)", 1),
@@ -215,7 +216,11 @@ fn costs_are_those_of_upstream() {
         ("[self.n].size() == 1", 14),
         ("type(self.n) == int", 4),
     ] {
-        assert_eq!(evaluate_within(source, 1_000_000).1, cost, "{source}");
+        assert_eq!(
+            evaluate_with_cost_limit(source, 1_000_000).1,
+            cost,
+            "{source}"
+        );
     }
 }
 
@@ -229,10 +234,10 @@ fn estimates_use_the_bounds_of_the_schema() {
         ("self.s.matches('^abcd$')", 12),
     ] {
         let program = compile(source).expect("it is valid");
-        assert_eq!(program.cost_max(), cost, "{source}");
+        assert_eq!(program.estimated_cost_max(), cost, "{source}");
     }
     let unbounded = compile("self.l.all(x, self.l.all(y, x == y))").expect("it is valid");
-    assert!(unbounded.cost_max() > 1 << 40);
+    assert!(unbounded.estimated_cost_max() > 1 << 40);
 }
 
 /// Test threads have 2 MiB of stack, like the server's threads.
@@ -268,13 +273,13 @@ fn deep_expressions_are_refused_or_evaluated() {
 #[test]
 fn types_that_grow_with_each_step_are_refused() {
     let doubled = ".map(a, {'x': a, 'y': a}).map(a, {a: a})".repeat(12);
-    assert!(problem(&format!("[[1]]{doubled} == []")).contains("too complex"));
+    assert!(compile_error(&format!("[[1]]{doubled} == []")).contains("too complex"));
 }
 
 #[test]
-fn expressions_ask_for_authorization() {
-    let environment = (Environment::new().with("authorizer", Declaration::authorizer()))
-        .with("authorizer.requestResource", Declaration::resource_check());
+fn expressions_call_the_authorizer() {
+    let environment = (Environment::new().with_variable("authorizer", Declaration::authorizer()))
+        .with_variable("authorizer.requestResource", Declaration::resource_check());
     let authorize = |check: &AuthorizationCheck| AuthorizationDecision {
         is_allowed: check.verb == "get" && check.resource == "pods" && check.namespace == "ns",
         reason: format!("{:?} {}", check.service_account, check.path),

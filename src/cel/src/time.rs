@@ -70,13 +70,14 @@ pub(crate) fn format_duration(nanos: i64) -> String {
 }
 
 /// The range of timestamps in seconds: the years 1 to 9999.
-pub(crate) const SECONDS: RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
+pub(crate) const TIMESTAMP_SECONDS_RANGE: RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
 /// Parses an RFC 3339 timestamp.
 pub(crate) fn parse_timestamp(text: &str) -> Option<Timestamp> {
     let is_full = text.len() >= 20 && matches!(text.as_bytes()[10], b'T' | b't');
     let at: Timestamp = text.parse().ok()?;
-    (is_full && !text.contains('[') && SECONDS.contains(&at.as_second())).then_some(at)
+    (is_full && !text.contains('[') && TIMESTAMP_SECONDS_RANGE.contains(&at.as_second()))
+        .then_some(at)
 }
 
 /// Parses a date or an RFC 3339 timestamp.
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_those_of_go() {
+    fn durations_are_parsed_and_formatted_as_in_go() {
         for (text, nanos) in [
             ("1h30m", Some(5_400_000_000_000)),
             ("-1.5s", Some(-1_500_000_000)),

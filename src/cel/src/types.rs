@@ -69,7 +69,7 @@ impl Type {
     }
 
     /// The types that expressions can name, as in `type(x) == string`.
-    pub(crate) fn named(name: &str) -> Option<Type> {
+    pub(crate) fn from_name(name: &str) -> Option<Type> {
         Some(match name {
             "bool" => Type::Bool,
             "int" => Type::Int,
@@ -161,12 +161,12 @@ impl Object {
         field.or_else(|| {
             let field = self.fields.get(&escape(name)?)?;
             let is_word = is_keyword(name) || is_reserved(name);
-            (field.key == name && is_word).then_some(field)
+            (field.json_key == name && is_word).then_some(field)
         })
     }
 
     /// The field with this key in JSON.
-    pub(crate) fn field_of_key(&self, key: &str) -> Option<&Field> {
+    pub(crate) fn field_by_json_key(&self, key: &str) -> Option<&Field> {
         self.fields.get(&escape(key)?)
     }
 }
@@ -175,7 +175,7 @@ impl Object {
 #[derive(Debug)]
 pub struct Field {
     /// The key in JSON. Expressions write it escaped.
-    pub(crate) key: String,
+    pub(crate) json_key: String,
     pub(crate) declaration: Declaration,
 }
 
@@ -197,7 +197,7 @@ pub(crate) enum Decoding {
     /// As a map of maps that returns an empty map for a missing key.
     EmptyByDefault,
     /// As a device attribute.
-    Attribute,
+    DeviceAttribute,
     /// As a quantity, from its string form.
     Quantity,
 }
@@ -205,7 +205,7 @@ pub(crate) enum Decoding {
 /// The type of a variable, with the bounds that its schema sets.
 #[derive(Clone, Debug)]
 pub struct Declaration {
-    pub(crate) kind: Type,
+    pub(crate) value_type: Type,
     /// The maximum number of items, entries or bytes of a value.
     pub(crate) elements_max: u64,
     /// The minimum size of a value in JSON, in bytes.
@@ -217,12 +217,12 @@ pub struct Declaration {
 }
 
 /// The declaration of values whose type is known only at run time.
-pub(crate) static DYNAMIC: Declaration = Declaration::simple(Type::Dyn, 1);
+pub(crate) static DYNAMIC: Declaration = Declaration::with_min_size(Type::Dyn, 1);
 
 impl Declaration {
-    pub(crate) const fn simple(kind: Type, bytes_min: u64) -> Declaration {
+    pub(crate) const fn with_min_size(kind: Type, bytes_min: u64) -> Declaration {
         Declaration {
-            kind,
+            value_type: kind,
             elements_max: 0,
             bytes_min,
             element: None,
@@ -238,31 +238,31 @@ impl Declaration {
 
     /// The variable `authorizer`.
     pub fn authorizer() -> Declaration {
-        Declaration::of(Type::Opaque(AUTHORIZER))
+        Declaration::of_type(Type::Opaque(AUTHORIZER))
     }
 
     /// The variable `authorizer.requestResource`.
     pub fn resource_check() -> Declaration {
-        Declaration::of(Type::Opaque(RESOURCE_CHECK))
+        Declaration::of_type(Type::Opaque(RESOURCE_CHECK))
     }
 
     /// A variable of the given type, without size bounds, as for the variables of a policy.
-    pub fn of(kind: Type) -> Declaration {
-        Declaration::simple(kind, 1)
+    pub fn of_type(kind: Type) -> Declaration {
+        Declaration::with_min_size(kind, 1)
     }
 
     /// This declaration as an optional value (`oldSelf` with `optionalOldSelf`).
     #[must_use]
     pub fn optional(&self) -> Declaration {
         Declaration {
-            kind: Type::optional(self.kind.clone()),
+            value_type: Type::optional(self.value_type.clone()),
             ..self.clone()
         }
     }
 
     /// The type.
-    pub fn kind(&self) -> &Type {
-        &self.kind
+    pub fn value_type(&self) -> &Type {
+        &self.value_type
     }
 
     /// The maximum number of values of this type that fit into a request.
@@ -277,10 +277,10 @@ impl Declaration {
 
     /// The declaration of a field, by its key in JSON.
     pub fn field(&self, key: &str) -> Option<&Declaration> {
-        let Type::Object(object) = &self.kind else {
+        let Type::Object(object) = &self.value_type else {
             return None;
         };
-        let field = object.field_of_key(key)?;
+        let field = object.field_by_json_key(key)?;
         Some(&field.declaration)
     }
 }

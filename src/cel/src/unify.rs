@@ -22,26 +22,26 @@ pub(crate) struct Unifier {
 
 impl Unifier {
     /// A new variable.
-    pub(crate) fn variable(&mut self) -> Type {
-        self.variables(1);
+    pub(crate) fn new_variable(&mut self) -> Type {
+        self.new_variables(1);
         Type::Variable(self.bindings.len() as u32 - 1)
     }
 
     /// Creates `count` variables, and returns the number of the first.
-    pub(crate) fn variables(&mut self, count: u32) -> u32 {
+    pub(crate) fn new_variables(&mut self, count: u32) -> u32 {
         let first = self.bindings.len();
         self.bindings.resize(first + count as usize, None);
         first as u32
     }
 
     /// Whether unification exceeded its step limit. All types are then [`Type::Error`].
-    pub(crate) fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_step_limit_exceeded(&self) -> bool {
         self.steps.get() > STEPS_MAX
     }
 
-    fn step(&self) -> bool {
+    fn count_step(&self) -> bool {
         self.steps.set(self.steps.get() + 1);
-        !self.is_exhausted()
+        !self.is_step_limit_exceeded()
     }
 
     fn bind(&mut self, variable: u32, to: Type) {
@@ -54,11 +54,11 @@ impl Unifier {
     }
 
     /// Whether values of type `a` can be used where `b` is expected. Binds variables only if so.
-    pub(crate) fn assign(&mut self, a: &Type, b: &Type) -> bool {
-        self.assign_all(std::slice::from_ref(a), std::slice::from_ref(b))
+    pub(crate) fn try_assign(&mut self, a: &Type, b: &Type) -> bool {
+        self.try_assign_all(std::slice::from_ref(a), std::slice::from_ref(b))
     }
 
-    pub(crate) fn assign_all(&mut self, a: &[Type], b: &[Type]) -> bool {
+    pub(crate) fn try_assign_all(&mut self, a: &[Type], b: &[Type]) -> bool {
         let start = self.trail.len();
         let fits = a.len() == b.len() && a.iter().zip(b).all(|(a, b)| self.unify(a, b));
         if !fits {
@@ -72,7 +72,7 @@ impl Unifier {
     }
 
     fn unify(&mut self, a: &Type, b: &Type) -> bool {
-        if !self.step() {
+        if !self.count_step() {
             return true;
         }
         match (a, b) {
@@ -131,7 +131,7 @@ impl Unifier {
     }
 
     fn occurs(&self, variable: u32, within: &Type) -> bool {
-        if !self.step() {
+        if !self.count_step() {
             return true;
         }
         match within {
@@ -145,7 +145,7 @@ impl Unifier {
 
     /// Whether `a` is `b` or less specific.
     pub(crate) fn is_more_general(&self, a: &Type, b: &Type) -> bool {
-        if !self.step() {
+        if !self.count_step() {
             return true;
         }
         match (a, b) {
@@ -163,7 +163,7 @@ impl Unifier {
     /// Replaces the variables in a type with their bindings. Unbound variables become dynamic with `free_is_dynamic`, and are kept
     /// otherwise.
     pub(crate) fn substitute(&self, kind: &Type, free_is_dynamic: bool) -> Type {
-        if !self.step() {
+        if !self.count_step() {
             return Type::Error;
         }
         let inner = |t: &Type| self.substitute(t, free_is_dynamic);

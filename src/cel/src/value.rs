@@ -130,7 +130,7 @@ impl<'a> Key<'a> {
         }
     }
 
-    pub(crate) fn value(&self) -> Value<'a> {
+    pub(crate) fn to_value(&self) -> Value<'a> {
         match self {
             Key::Bool(b) => Value::Bool(*b),
             Key::Number(n) => match i64::try_from(*n) {
@@ -151,8 +151,10 @@ pub struct JsonValue<'a> {
 
 impl<'a> JsonValue<'a> {
     /// The declared fields and the JSON of an object; `None` if the value is not a declared object.
-    pub(crate) fn object(self) -> Option<(&'a Object, &'a serde_json::Map<String, Json>)> {
-        match &self.declaration.kind {
+    pub(crate) fn as_declared_object(
+        self,
+    ) -> Option<(&'a Object, &'a serde_json::Map<String, Json>)> {
+        match &self.declaration.value_type {
             Type::Object(object) => Some((object, self.json.as_object()?)),
             _ => None,
         }
@@ -161,7 +163,7 @@ impl<'a> JsonValue<'a> {
 
 pub(crate) type EvaluationResult<'a> = Result<Value<'a>, EvaluationError>;
 
-fn invalid<T>(expected: &str) -> Result<T, EvaluationError> {
+fn invalid_data<T>(expected: &str) -> Result<T, EvaluationError> {
     Err(EvaluationError::new(format!(
         "invalid data, expected {expected}"
     )))
@@ -181,7 +183,7 @@ impl<'a> Value<'a> {
                 budget.nested(|b| message.fields.values().try_for_each(|v| v.check_nesting(b)))
             }
             Value::Optional(Some(inner)) => budget.nested(|b| inner.check_nesting(b)),
-            _ => budget.visit(1),
+            _ => budget.charge_work(1),
         }
     }
 
@@ -192,7 +194,7 @@ impl<'a> Value<'a> {
     /// `json` is a scalar that does not have the declared type.
     pub fn from_json(json: &'a Json, declaration: &'a Declaration) -> EvaluationResult<'a> {
         match declaration.decoding {
-            Decoding::Attribute => return device_attribute(json),
+            Decoding::DeviceAttribute => return device_attribute(json),
             Decoding::Quantity => return device_capacity(json),
             Decoding::ByType | Decoding::EmptyByDefault => {}
         }
@@ -202,19 +204,19 @@ impl<'a> Value<'a> {
                 return Ok(Value::Json(JsonValue { json, declaration }));
             }
             Json::Bool(b) => Value::Bool(*b),
-            Json::Number(n) => match &declaration.kind {
+            Json::Number(n) => match &declaration.value_type {
                 Type::Double => Value::Double(n.as_f64().unwrap_or(f64::NAN)),
                 Type::Int => match (n.as_i64(), n.as_f64()) {
                     (Some(n), _) => Value::Int(n),
                     (None, Some(f)) if f.fract() == 0.0 && f.abs() < 9e18 => Value::Int(f as i64),
-                    _ => return invalid("int"),
+                    _ => return invalid_data("int"),
                 },
                 _ => match n.as_i64() {
                     Some(n) => Value::Int(n),
                     None => Value::Double(n.as_f64().unwrap_or(f64::NAN)),
                 },
             },
-            Json::String(text) => return from_text(text, &declaration.kind),
+            Json::String(text) => return from_text(text, &declaration.value_type),
         };
         Ok(value)
     }
@@ -229,21 +231,21 @@ impl<'a> Value<'a> {
 
     /// The variable `authorizer`.
     pub fn authorizer(authorize: Authorize<'a>) -> Value<'a> {
-        Value::checking(AUTHORIZER, AuthorizationCheck::default(), authorize)
+        Value::authorization(AUTHORIZER, AuthorizationCheck::default(), authorize)
     }
 
     /// The variable `authorizer.requestResource`: a check of the resource of the request, without a verb.
     pub fn resource_check(authorize: Authorize<'a>, check: AuthorizationCheck) -> Value<'a> {
-        Value::checking(RESOURCE_CHECK, check, authorize)
+        Value::authorization(RESOURCE_CHECK, check, authorize)
     }
 
-    fn checking(
+    fn authorization(
         kind: &'static str,
         check: AuthorizationCheck,
         authorize: Authorize<'a>,
     ) -> Value<'a> {
         Value::Authorization(Rc::new(Authorization {
-            kind,
+            type_name: kind,
             check,
             decision: AuthorizationDecision::default(),
             authorize,
@@ -299,7 +301,7 @@ impl<'a> Value<'a> {
             Value::List(_) => named("list"),
             Value::Map(_) => named("map"),
             Value::Message(message) => Text::Borrowed(message.name),
-            Value::Json(value) => match &value.declaration.kind {
+            Value::Json(value) => match &value.declaration.value_type {
                 known @ Type::Object(_) => Text::Borrowed(known.name()),
                 _ if value.json.is_array() => named("list"),
                 _ => named("map"),
@@ -307,7 +309,7 @@ impl<'a> Value<'a> {
             Value::Optional(_) => named("optional_type"),
             Value::Type(_) => named("type"),
             Value::Opaque(value) => named(value.type_name()),
-            Value::Authorization(value) => named(value.kind),
+            Value::Authorization(value) => named(value.type_name),
         }
     }
 
@@ -333,7 +335,7 @@ impl<'a> Value<'a> {
             Value::List(items) => items.get(index).cloned().map(Ok),
             Value::Json(JsonValue { json, declaration }) => {
                 let item = json.as_array()?.get(index)?;
-                Some(Value::from_json(item, element(declaration)))
+                Some(Value::from_json(item, element_declaration(declaration)))
             }
             _ => None,
         }
@@ -353,7 +355,7 @@ impl<'a> Value<'a> {
             return Err(EvaluationError::no_overload());
         }
         let count = self.size().unwrap_or(0);
-        budget.visit(count)?;
+        budget.charge_work(count)?;
         (0..count).filter_map(|i| self.item(i)).collect()
     }
 
@@ -370,7 +372,7 @@ impl<'a> Value<'a> {
         if !self.is_map() {
             return Err(EvaluationError::no_overload());
         }
-        budget.visit(self.size().unwrap_or(0))?;
+        budget.charge_work(self.size().unwrap_or(0))?;
         Ok(match self {
             Value::Map(entries) => entries.keys().cloned().collect(),
             Value::Json(JsonValue { json, .. }) => {
@@ -407,14 +409,14 @@ impl<'a> Value<'a> {
                 let Key::String(name) = key else {
                     return None;
                 };
-                let is_object = matches!(declaration.kind, Type::Object(_));
+                let is_object = matches!(declaration.value_type, Type::Object(_));
                 let has_default = declaration.decoding == Decoding::EmptyByDefault;
-                let (key, declaration): (&str, &'a Declaration) = match &declaration.kind {
+                let (key, declaration): (&str, &'a Declaration) = match &declaration.value_type {
                     Type::Object(object) => {
                         let field = object.field(name)?;
-                        (&field.key, &field.declaration)
+                        (&field.json_key, &field.declaration)
                     }
-                    _ => (name, element(declaration)),
+                    _ => (name, element_declaration(declaration)),
                 };
                 let default = || has_default.then(|| &*EMPTY_MAP);
                 let value = json.as_object()?.get(key).or_else(default)?;
@@ -441,7 +443,9 @@ impl<'a> Value<'a> {
     /// The zero value of the list's item type, which is the sum of an empty list.
     pub(crate) fn item_zero_value(&self) -> Value<'a> {
         match self {
-            Value::Json(list) if element(list.declaration).kind == Type::Duration => {
+            Value::Json(list)
+                if element_declaration(list.declaration).value_type == Type::Duration =>
+            {
                 Value::Duration(0)
             }
             _ => Value::Int(0),
@@ -456,7 +460,7 @@ impl<'a> Value<'a> {
     }
 }
 
-fn element(declaration: &Declaration) -> &Declaration {
+fn element_declaration(declaration: &Declaration) -> &Declaration {
     declaration.element().unwrap_or(&DYNAMIC)
 }
 
@@ -469,7 +473,7 @@ fn from_text<'a>(text: &'a str, kind: &Type) -> EvaluationResult<'a> {
     };
     match value {
         Some(value) => Ok(value),
-        None => invalid(&kind.to_string()),
+        None => invalid_data(&kind.to_string()),
     }
 }
 

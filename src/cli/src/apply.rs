@@ -84,7 +84,7 @@ pub async fn run(client: &RestClient, text: &str, out: &mut dyn Write) -> Result
         )
         .replace("./", "/");
         let answer = client
-            .raw(
+            .request_raw(
                 http::Method::PATCH,
                 &path,
                 PatchKind::Apply.content_type(),

@@ -18,7 +18,7 @@ pub(crate) async fn request(
     failure: impl Into<String>,
 ) -> Result<Bytes> {
     let failure: String = failure.into();
-    let answer = client.raw(method, path, "", Bytes::new()).await;
+    let answer = client.request_raw(method, path, "", Bytes::new()).await;
     Ok(answer.context(failure)?.body)
 }
 
@@ -26,7 +26,7 @@ pub(crate) async fn request(
 ///
 /// # Errors
 /// The body has an unexpected format.
-pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+pub(crate) fn parse_response<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     serde_json::from_slice(body)
         .context("cannot parse the response; the master may run a different version")
 }
@@ -35,7 +35,7 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
 ///
 /// # Errors
 /// The body has an unexpected format, or cannot be printed.
-pub(crate) fn print<T: DeserializeOwned>(
+pub(crate) fn print_response<T: DeserializeOwned>(
     body: &[u8],
     json: bool,
     describe: impl FnOnce(&T) -> String,
@@ -45,7 +45,7 @@ pub(crate) fn print<T: DeserializeOwned>(
         let value: serde_json::Value = serde_json::from_slice(body)?;
         writeln!(out, "{value:#}")?;
     } else {
-        write!(out, "{}", describe(&parse(body)?))?;
+        write!(out, "{}", describe(&parse_response(body)?))?;
     }
     Ok(())
 }

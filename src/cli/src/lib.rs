@@ -17,7 +17,7 @@ pub mod status;
 pub mod token;
 
 /// Renders a table: aligned columns with titles, two spaces apart.
-pub fn table<const N: usize>(
+pub fn render_table<const N: usize>(
     titles: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use anyhow::Result;
-use kontiki_client::{RestClient, escaped};
+use kontiki_client::{RestClient, percent_encode};
 use serde::Deserialize;
 
 use crate::endpoint;
@@ -37,7 +37,12 @@ struct Member {
 pub async fn list(client: &RestClient, json: bool, out: &mut dyn Write) -> Result<()> {
     let failure = "the masters cannot be listed";
     let body = endpoint::request(client, http::Method::GET, PATH, failure).await?;
-    endpoint::print(&body, json, |list: &MemberList| table(&list.members), out)
+    endpoint::print_response(
+        &body,
+        json,
+        |list: &MemberList| member_table(&list.members),
+        out,
+    )
 }
 
 /// Removes a master by name or id.
@@ -49,7 +54,7 @@ pub async fn remove(client: &RestClient, member: &str, out: &mut dyn Write) -> R
     struct Removed {
         removed: Member,
     }
-    let path = format!("{PATH}/{}", escaped(member));
+    let path = format!("{PATH}/{}", percent_encode(member));
     let failure = format!("{member} is not removed");
     let body = endpoint::request(client, http::Method::DELETE, &path, failure).await?;
     let Removed { removed: m } = serde_json::from_slice(&body)?;
@@ -61,7 +66,7 @@ pub async fn remove(client: &RestClient, member: &str, out: &mut dyn Write) -> R
     Ok(())
 }
 
-fn table(members: &[Member]) -> String {
+fn member_table(members: &[Member]) -> String {
     let rows = members.iter().map(|m| {
         let role = if m.leader { "leader" } else { &m.role };
         [
@@ -70,7 +75,7 @@ fn table(members: &[Member]) -> String {
             m.address.clone(),
             role.to_owned(),
             m.lag_entries.map_or("-".into(), |n| n.to_string()),
-            m.last_contact_ms.map_or("never".into(), ago),
+            m.last_contact_ms.map_or("never".into(), format_age),
             if m.healthy { "healthy" } else { "unhealthy" }.to_owned(),
         ]
     });
@@ -83,10 +88,10 @@ fn table(members: &[Member]) -> String {
         "LAST CONTACT",
         "HEALTH",
     ];
-    crate::table(titles, rows)
+    crate::render_table(titles, rows)
 }
 
-fn ago(ms: u64) -> String {
+fn format_age(ms: u64) -> String {
     match ms {
         0..1000 => format!("{ms}ms ago"),
         1000..120_000 => format!("{}s ago", ms / 1000),
@@ -111,11 +116,11 @@ mod tests {
         let want = "ID                NAME      ADDRESS         ROLE     LAG  LAST CONTACT  HEALTH\n\
                     00000000000000aa  m1        192.0.2.1:2380  leader   0    0ms ago       healthy\n\
                     00000000000000ab  master-2  192.0.2.2:2380  learner  -    never         unhealthy\n";
-        assert_eq!(table(&list.members), want);
+        assert_eq!(member_table(&list.members), want);
         assert_eq!(
-            (ago(61_000), ago(7_200_000)),
+            (format_age(61_000), format_age(7_200_000)),
             ("61s ago".into(), "120m ago".into())
         );
-        assert_eq!(escaped("a/b c"), "a%2Fb%20c");
+        assert_eq!(percent_encode("a/b c"), "a%2Fb%20c");
     }
 }

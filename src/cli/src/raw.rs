@@ -15,7 +15,7 @@ pub async fn run(client: &RestClient, path: &str, out: &mut dyn Write) -> Result
         bail!("{path:?} is not a path; write it as /api/v1/nodes");
     }
     let answer = client
-        .raw(http::Method::GET, path, "", Bytes::new())
+        .request_raw(http::Method::GET, path, "", Bytes::new())
         .await?;
     out.write_all(&answer.body)?;
     if !answer.body.ends_with(b"\n") {

@@ -47,7 +47,7 @@ struct MasterKeys {
 /// # Errors
 /// No master answers, or the cluster has no leader.
 pub async fn status(client: &RestClient, json: bool, out: &mut dyn Write) -> Result<()> {
-    endpoint::print(&read(client).await?, json, describe, out)
+    endpoint::print_response(&fetch_status(client).await?, json, describe, out)
 }
 
 /// Replaces the key, and waits until all Secrets are encrypted with the new key. The rotation continues if this command is interrupted.
@@ -68,7 +68,7 @@ pub async fn rotate_key(client: &RestClient, out: &mut dyn Write) -> Result<()> 
         "{key} is the new key; the Secrets are being encrypted with it"
     )?;
     loop {
-        let status: EncryptionStatus = endpoint::parse(&read(client).await?)?;
+        let status: EncryptionStatus = endpoint::parse_response(&fetch_status(client).await?)?;
         let lacks_key = status.masters.iter().any(|m| !m.has_all_keys);
         if !status.is_rewriting {
             write!(out, "{}", describe(&status))?;
@@ -91,7 +91,11 @@ pub async fn rotate_key(client: &RestClient, out: &mut dyn Write) -> Result<()> 
 ///
 /// # Errors
 /// The server refuses: there is no such Secret, or it can be decrypted.
-pub async fn discard(client: &RestClient, secret: &str, out: &mut dyn Write) -> Result<()> {
+pub async fn discard_undecryptable(
+    client: &RestClient,
+    secret: &str,
+    out: &mut dyn Write,
+) -> Result<()> {
     let is_valid = |part: &str| {
         let is_part = |b: u8| b.is_ascii_alphanumeric() || b"-.".contains(&b);
         !part.is_empty() && part.bytes().all(is_part)
@@ -107,7 +111,7 @@ pub async fn discard(client: &RestClient, secret: &str, out: &mut dyn Write) -> 
     Ok(())
 }
 
-async fn read(client: &RestClient) -> Result<Bytes> {
+async fn fetch_status(client: &RestClient) -> Result<Bytes> {
     let failure = "the state of the encryption cannot be read";
     endpoint::request(client, http::Method::GET, PATH, failure).await
 }
@@ -127,7 +131,7 @@ fn describe(status: &EncryptionStatus) -> String {
             state.to_owned(),
         ]
     });
-    let mut text = crate::table(["KEY", "CREATED", "SECRETS", "STATE"], rows);
+    let mut text = crate::render_table(["KEY", "CREATED", "SECRETS", "STATE"], rows);
     if status.keys.is_empty() {
         text = "there is no key yet: a master runs a version that does not support encryption\n"
             .to_owned();
@@ -167,7 +171,7 @@ mod tests {
 
     #[test]
     fn the_status_names_keys_and_what_is_wrong() {
-        let mut status: EncryptionStatus = endpoint::parse(
+        let mut status: EncryptionStatus = endpoint::parse_response(
             br#"{"keys": [{"id": "00000000000000aa", "created": "2026-01-02T03:04:05Z", "secrets": 12},
                           {"id": "00000000000000ab", "created": "2025-01-02T03:04:05Z", "secrets": 0}],
                  "isRewriting": false, "unencrypted": 0, "unreadable": 1, "unreadableNames": ["a/b"],

@@ -17,7 +17,7 @@ const PATH: &str = "/kontiki/v1/service-accounts";
 /// How often a rotation is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long polling continues without a response. The cluster may elect a new leader meanwhile.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const UNRESPONSIVE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The keys, as the endpoint returns them.
 #[derive(Deserialize)]
@@ -43,7 +43,7 @@ struct SigningKey {
 /// # Errors
 /// No master answers, or the cluster has no leader.
 pub async fn status(client: &RestClient, json: bool, out: &mut dyn Write) -> Result<()> {
-    endpoint::print(&read(client).await?, json, describe, out)
+    endpoint::print_response(&fetch_keys(client).await?, json, describe, out)
 }
 
 /// Adds the key in `key_file` or else a generated key, and waits until it signs. The rotation continues if this command is interrupted.
@@ -66,9 +66,9 @@ pub async fn rotate_key(
     };
     let failure =
         "the key rotation failed, or its outcome is unknown: see `kontiki service-accounts status`";
-    let answer = client.raw(http::Method::POST, &path, "", key).await;
+    let answer = client.request_raw(http::Method::POST, &path, "", key).await;
     let body = answer.context(failure)?.body;
-    let response: SigningKeys = endpoint::parse(&body)?;
+    let response: SigningKeys = endpoint::parse_response(&body)?;
     let added = response.keys.last().context("there are no keys")?;
     let signs_from = added.signs_from.as_deref().unwrap_or("now");
     writeln!(
@@ -78,23 +78,23 @@ pub async fn rotate_key(
     )?;
     let mut last_response = Instant::now();
     loop {
-        match read(client).await {
+        match fetch_keys(client).await {
             Ok(body) => {
                 last_response = Instant::now();
-                let status: SigningKeys = endpoint::parse(&body)?;
+                let status: SigningKeys = endpoint::parse_response(&body)?;
                 if status.keys.iter().any(|k| k.id == added.id && k.signs) {
                     write!(out, "{}", describe(&status))?;
                     return Ok(());
                 }
             }
-            Err(e) if last_response.elapsed() > SILENCE_MAX => return Err(e),
+            Err(e) if last_response.elapsed() > UNRESPONSIVE_TIME_MAX => return Err(e),
             Err(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn read(client: &RestClient) -> Result<Bytes> {
+async fn fetch_keys(client: &RestClient) -> Result<Bytes> {
     let failure = "the keys cannot be read";
     endpoint::request(client, http::Method::GET, PATH, failure).await
 }
@@ -123,7 +123,7 @@ fn describe(status: &SigningKeys) -> String {
         "TOKENS VALID UNTIL",
         "STATE",
     ];
-    crate::table(titles, rows)
+    crate::render_table(titles, rows)
 }
 
 #[cfg(test)]
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn the_status_shows_which_key_signs() {
-        let status = endpoint::parse(
+        let status = endpoint::parse_response(
             br#"{"keys": [{"id": "a", "signs": true, "validUntil": "2027-01-02T03:05:05Z"},
                           {"id": "b", "algorithm": "RS256", "signs": false, "signsFrom": "2026-01-02T03:05:05Z"}]}"#,
         );

@@ -133,9 +133,13 @@ pub async fn run(client: &RestClient, server_only: bool, out: &mut dyn Write) ->
 
 /// Checks `/readyz`, and returns the time of the server.
 async fn check_server(client: &RestClient) -> Result<Timestamp> {
-    let get = async |path: String| client.raw(http::Method::GET, &path, "", Bytes::new()).await;
+    let get = async |path: String| {
+        client
+            .request_raw(http::Method::GET, &path, "", Bytes::new())
+            .await
+    };
     let refused = match get("/readyz".into()).await {
-        Ok(ready) => return Ok(ready.time.unwrap_or_else(Timestamp::now)),
+        Ok(ready) => return Ok(ready.server_time.unwrap_or_else(Timestamp::now)),
         Err(CallError::Refused(e)) => e.to_string(),
         Err(e) => return Err(e).context("no master answers"),
     };
@@ -193,10 +197,10 @@ fn leader_component_status(lease: Result<LeaseView, CallError>, now: Timestamp) 
 ///
 /// # Errors
 /// The timeout has expired; the error is from the last attempt.
-pub async fn wait(
+pub async fn wait_until_ready(
     connect: impl Fn() -> Result<RestClient>,
     server_only: bool,
-    deadline: Duration,
+    timeout: Duration,
     out: &mut dyn Write,
 ) -> Result<()> {
     let start = tokio::time::Instant::now();
@@ -206,7 +210,7 @@ pub async fn wait(
             Ok(client) => run(&client, server_only, &mut text).await,
             Err(e) => Err(e),
         };
-        if result.is_ok() || start.elapsed() >= deadline {
+        if result.is_ok() || start.elapsed() >= timeout {
             out.write_all(&text)?;
             return result;
         }

@@ -51,7 +51,7 @@ fn extra_group(role: Role) -> &'static str {
 ///
 /// # Errors
 /// The text is not a duration.
-pub fn ttl(text: &str) -> Result<Option<Duration>, String> {
+pub fn parse_ttl(text: &str) -> Result<Option<Duration>, String> {
     let ttl = duration::parse(text).ok_or_else(|| {
         format!(
             "{text:?} is not a duration; write it as 24h, 90m or 0 for a token that never expires"
@@ -60,16 +60,20 @@ pub fn ttl(text: &str) -> Result<Option<Duration>, String> {
     Ok((!ttl.is_zero()).then_some(ttl))
 }
 
-fn client(remote: &RestClient) -> Client {
-    Client::new(Arc::new(remote.clone()), "kontiki")
+fn client(rest_client: &RestClient) -> Client {
+    Client::new(Arc::new(rest_client.clone()), "kontiki")
 }
 
 /// Creates a token and prints it.
 ///
 /// # Errors
 /// The server refuses.
-pub async fn create(remote: &RestClient, spec: &TokenSpec, out: &mut dyn Write) -> Result<()> {
-    let token = create_token(remote, spec).await?;
+pub async fn create_and_print(
+    rest_client: &RestClient,
+    spec: &TokenSpec,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let token = create_token(rest_client, spec).await?;
     writeln!(out, "{}", token.text())?;
     Ok(())
 }
@@ -78,18 +82,19 @@ pub async fn create(remote: &RestClient, spec: &TokenSpec, out: &mut dyn Write) 
 ///
 /// # Errors
 /// The server refuses.
-pub async fn create_command(
-    remote: &RestClient,
+pub async fn create_and_print_join_command(
+    rest_client: &RestClient,
     ca_pem: &str,
     spec: &TokenSpec,
     out: &mut dyn Write,
 ) -> Result<()> {
-    let pin = kontiki_pki::ca::pin(ca_pem).context("the kubeconfig's CA is not usable")?;
-    let token = create_token(remote, spec).await?;
+    let pin =
+        kontiki_pki::ca::public_key_pin(ca_pem).context("the kubeconfig's CA is not usable")?;
+    let token = create_token(rest_client, spec).await?;
     writeln!(
         out,
         "{}",
-        join_command(&remote.current_master(), spec.role, &token, &pin)
+        join_command(&rest_client.current_master(), spec.role, &token, &pin)
     )?;
     Ok(())
 }
@@ -108,10 +113,10 @@ fn join_command(master: &str, role: Role, token: &BootstrapToken, pin: &str) -> 
 ///
 /// # Errors
 /// The server refuses.
-pub async fn create_token(remote: &RestClient, spec: &TokenSpec) -> Result<BootstrapToken> {
+pub async fn create_token(rest_client: &RestClient, spec: &TokenSpec) -> Result<BootstrapToken> {
     let token = BootstrapToken::random()?;
-    let secret = secret(&token, spec, Timestamp::now());
-    client(remote)
+    let secret = token_secret(&token, spec, Timestamp::now());
+    client(rest_client)
         .create(known::secrets(), NAMESPACE, &secret)
         .await
         .context("cannot create the token")?;
@@ -119,7 +124,7 @@ pub async fn create_token(remote: &RestClient, spec: &TokenSpec) -> Result<Boots
 }
 
 /// The Secret of a token.
-pub fn secret(token: &BootstrapToken, spec: &TokenSpec, now: Timestamp) -> Value {
+pub fn token_secret(token: &BootstrapToken, spec: &TokenSpec, now: Timestamp) -> Value {
     let mut data = json!({
         "token-id": token.id(),
         "token-secret": token.secret(),
@@ -166,26 +171,29 @@ impl SecretView {
 ///
 /// # Errors
 /// The server refuses.
-pub async fn list(remote: &RestClient, out: &mut dyn Write) -> Result<()> {
+pub async fn list(rest_client: &RestClient, out: &mut dyn Write) -> Result<()> {
     let params = ListParams {
         namespace: NAMESPACE.into(),
         field_selector: format!("type={SECRET_TYPE}"),
         ..ListParams::default()
     };
-    let secrets: Vec<SecretView> = client(remote)
+    let secrets: Vec<SecretView> = client(rest_client)
         .list(known::secrets(), params)
         .await
         .context("the tokens cannot be listed")?;
-    write!(out, "{}", table(&secrets, Timestamp::now()))?;
+    write!(out, "{}", token_table(&secrets, Timestamp::now()))?;
     Ok(())
 }
 
-fn table(secrets: &[SecretView], now: Timestamp) -> String {
+fn token_table(secrets: &[SecretView], now: Timestamp) -> String {
     let rows = secrets.iter().filter(|s| s.r#type == SECRET_TYPE).map(|s| {
         let expiration = s.value("expiration");
         let (ttl, expires) = match expiration.parse::<Timestamp>() {
             _ if expiration.is_empty() => ("forever".to_owned(), "never".to_owned()),
-            Ok(t) => (remaining(t.as_second() - now.as_second()), expiration),
+            Ok(t) => (
+                format_remaining_time(t.as_second() - now.as_second()),
+                expiration,
+            ),
             Err(_) => ("expired".to_owned(), expiration),
         };
         let groups = s.value("auth-extra-groups");
@@ -197,10 +205,10 @@ fn table(secrets: &[SecretView], now: Timestamp) -> String {
         let token = format!("{}.{}", s.value("token-id"), s.value("token-secret"));
         [token, ttl, expires, role.to_owned(), s.value("description")]
     });
-    crate::table(["TOKEN", "TTL", "EXPIRES", "ROLE", "DESCRIPTION"], rows)
+    crate::render_table(["TOKEN", "TTL", "EXPIRES", "ROLE", "DESCRIPTION"], rows)
 }
 
-fn remaining(seconds: i64) -> String {
+fn format_remaining_time(seconds: i64) -> String {
     match seconds {
         ..=0 => "expired".into(),
         1..60 => format!("{seconds}s"),
@@ -214,8 +222,12 @@ fn remaining(seconds: i64) -> String {
 ///
 /// # Errors
 /// An argument is not a token, or the token does not exist; the earlier tokens are deleted.
-pub async fn delete(remote: &RestClient, tokens: &[String], out: &mut dyn Write) -> Result<()> {
-    let client = client(remote);
+pub async fn delete(
+    rest_client: &RestClient,
+    tokens: &[String],
+    out: &mut dyn Write,
+) -> Result<()> {
+    let client = client(rest_client);
     for text in tokens {
         let id = match BootstrapToken::parse(text) {
             Some(t) => t.id().to_owned(),
@@ -263,9 +275,13 @@ mod tests {
             ("90s", 90),
             ("2d", 172_800),
         ] {
-            assert_eq!(ttl(text), Ok(Some(Duration::from_secs(seconds))), "{text}");
+            assert_eq!(
+                parse_ttl(text),
+                Ok(Some(Duration::from_secs(seconds))),
+                "{text}"
+            );
         }
-        assert_eq!((ttl("0"), ttl("0s")), (Ok(None), Ok(None)));
+        assert_eq!((parse_ttl("0"), parse_ttl("0s")), (Ok(None), Ok(None)));
         for wrong in [
             "",
             "h",
@@ -276,7 +292,7 @@ mod tests {
             "99999999999999999999h",
             "9999999d",
         ] {
-            assert!(ttl(wrong).is_err(), "{wrong}");
+            assert!(parse_ttl(wrong).is_err(), "{wrong}");
         }
     }
 
@@ -287,7 +303,7 @@ mod tests {
             ttl: Some(Duration::from_secs(3600)),
             description: "for m2".into(),
         };
-        let secret_object = secret(&token(), &spec, now());
+        let secret_object = token_secret(&token(), &spec, now());
         assert_eq!(secret_object["metadata"]["name"], "bootstrap-token-abcdef");
         assert_eq!(secret_object["type"], "bootstrap.kubernetes.io/token");
         let data = &secret_object["stringData"];
@@ -299,7 +315,7 @@ mod tests {
             ttl: None,
             description: String::new(),
         };
-        let secret_object = secret(&token(), &unlimited, now());
+        let secret_object = token_secret(&token(), &unlimited, now());
         assert_eq!(secret_object["stringData"].get("expiration"), None);
         assert_ne!(
             secret_object["stringData"]["auth-extra-groups"],
@@ -338,7 +354,7 @@ mod tests {
                 .collect(),
         };
         let id = [("token-id", "abcdef"), ("token-secret", "0123456789abcdef")];
-        let text = table(
+        let text = token_table(
             &[
                 view(
                     &[

@@ -56,7 +56,7 @@ pub enum DiscoveryError {
         "the cluster's CA has pin {found}, and not {wanted}: either this is another cluster, or the pin is mistyped; \
          `kontiki token create --print-join-command` on a master prints the right one"
     )]
-    Pin {
+    PinMismatch {
         /// The pin of the cluster's CA.
         found: String,
         /// The expected pins.
@@ -67,7 +67,7 @@ pub enum DiscoveryError {
         "the clock of this machine is {difference} {direction} that of the cluster, and certificates would not be valid: set it and join \
          again"
     )]
-    Clock {
+    ClockSkew {
         /// The difference.
         difference: String,
         /// `behind` or `ahead of`.
@@ -78,7 +78,7 @@ pub enum DiscoveryError {
         "the cluster's information is not signed with token {id}: the token is wrong, expired or of another cluster; give a pin with \
          --discovery-token-ca-cert-hash, or make a new token with `kontiki token create`"
     )]
-    Signature {
+    InvalidSignature {
         /// The token's id.
         id: String,
     },
@@ -89,15 +89,15 @@ pub enum DiscoveryError {
 /// # Errors
 /// No master responded, or the cluster could not be verified.
 pub async fn cluster_ca(masters: &[String], trust: &Trust) -> Result<String, DiscoveryError> {
-    let client = RestClient::unverified(masters)?;
+    let client = RestClient::without_server_verification(masters)?;
     let deadline = tokio::time::Instant::now() + SIGNATURE_TIME_MAX;
     loop {
         let path =
             format!("/api/v1/namespaces/{CLUSTER_INFO_NAMESPACE}/configmaps/{CLUSTER_INFO_NAME}");
         let response = client
-            .raw(http::Method::GET, &path, "", Bytes::new())
+            .request_raw(http::Method::GET, &path, "", Bytes::new())
             .await?;
-        check_clock(Timestamp::now(), response.time)?;
+        check_clock(Timestamp::now(), response.server_time)?;
         match verify_cluster_info(&response.body, trust) {
             Err(VerifyError::Unsigned(_)) if tokio::time::Instant::now() < deadline => {
                 tokio::time::sleep(SIGNATURE_RETRY_DELAY).await;
@@ -108,9 +108,11 @@ pub async fn cluster_ca(masters: &[String], trust: &Trust) -> Result<String, Dis
                         masters: masters.join(", "),
                         why,
                     },
-                    VerifyError::Pin { found, wanted } => DiscoveryError::Pin { found, wanted },
-                    VerifyError::Unsigned(id) | VerifyError::Forged(id) => {
-                        DiscoveryError::Signature { id }
+                    VerifyError::PinMismatch { found, wanted } => {
+                        DiscoveryError::PinMismatch { found, wanted }
+                    }
+                    VerifyError::Unsigned(id) | VerifyError::SignatureMismatch(id) => {
+                        DiscoveryError::InvalidSignature { id }
                     }
                 });
             }
@@ -127,7 +129,7 @@ fn check_clock(local: Timestamp, cluster: Option<Timestamp>) -> Result<(), Disco
     if ahead.abs() <= CLOCK_SKEW_MAX {
         return Ok(());
     }
-    Err(DiscoveryError::Clock {
+    Err(DiscoveryError::ClockSkew {
         difference: format!("{:#}", SignedDuration::from_secs(ahead.abs().as_secs())),
         direction: if ahead.is_negative() {
             "behind"
@@ -140,14 +142,14 @@ fn check_clock(local: Timestamp, cluster: Option<Timestamp>) -> Result<(), Disco
 #[derive(Debug, PartialEq)]
 enum VerifyError {
     Malformed(String),
-    Pin {
+    PinMismatch {
         found: String,
         wanted: String,
     },
     /// There is no signature with this token yet.
     Unsigned(String),
     /// The signature does not match.
-    Forged(String),
+    SignatureMismatch(String),
 }
 
 #[derive(Deserialize)]
@@ -189,11 +191,11 @@ fn verify_cluster_info(body: &[u8], trust: &Trust) -> Result<String, VerifyError
     let ca = STANDARD.decode(encoded.trim()).map_err(|e| malformed(&e))?;
     let ca = String::from_utf8(ca).map_err(|e| malformed(&e))?;
     let first = kontiki_pki::ca::first_certificate(&ca).map_err(|e| malformed(&e))?;
-    let pin = kontiki_pki::ca::pin(&first).map_err(|e| malformed(&e))?;
+    let pin = kontiki_pki::ca::public_key_pin(&first).map_err(|e| malformed(&e))?;
     match trust {
         // A pin covers one certificate. A man in the middle could have added the rest of the text.
         Trust::Pins(pins) if pins.contains(&pin) => Ok(first),
-        Trust::Pins(pins) => Err(VerifyError::Pin {
+        Trust::Pins(pins) => Err(VerifyError::PinMismatch {
             found: pin,
             wanted: pins.join(" or "),
         }),
@@ -207,7 +209,7 @@ fn verify_cluster_info(body: &[u8], trust: &Trust) -> Result<String, VerifyError
             if token.verify(signature, kubeconfig) {
                 Ok(ca)
             } else {
-                Err(VerifyError::Forged(id()))
+                Err(VerifyError::SignatureMismatch(id()))
             }
         }
     }
@@ -219,7 +221,7 @@ mod tests {
 
     use super::*;
 
-    fn body(ca: &str, more: &[(&str, &str)]) -> Vec<u8> {
+    fn cluster_info_body(ca: &str, more: &[(&str, &str)]) -> Vec<u8> {
         let mut data = json!({
             CLUSTER_INFO_KUBECONFIG: kontiki_pki::kubeconfig::without_user("https://192.0.2.1:6443", ca),
         });
@@ -234,24 +236,27 @@ mod tests {
     #[test]
     fn the_ca_must_match_a_pin() {
         let ca = kontiki_pki::Ca::create("kubernetes").expect("a CA");
-        let pin = ca.pin().expect("a pin");
+        let pin = ca.public_key_pin().expect("a pin");
         let pins = |p: &[&str]| Trust::Pins(p.iter().map(|p| (*p).to_owned()).collect());
-        let body = body(ca.cert_pem(), &[]);
+        let body = cluster_info_body(ca.cert_pem(), &[]);
         let found = verify_cluster_info(&body, &pins(&["sha256:00", &pin]));
         assert_eq!(found.as_deref(), Ok(ca.cert_pem()));
         let refused = verify_cluster_info(&body, &pins(&["sha256:00"]));
         let wanted = "sha256:00".to_owned();
-        assert_eq!(refused, Err(VerifyError::Pin { found: pin, wanted }));
+        assert_eq!(
+            refused,
+            Err(VerifyError::PinMismatch { found: pin, wanted })
+        );
     }
 
     #[test]
     fn only_the_pinned_certificate_is_trusted() {
         let ca = kontiki_pki::Ca::create("kubernetes").expect("a CA");
         let foreign = kontiki_pki::Ca::create("kubernetes").expect("a CA");
-        let trust = Trust::Pins(vec![ca.pin().expect("a pin")]);
+        let trust = Trust::Pins(vec![ca.public_key_pin().expect("a pin")]);
         let followed_by_foreign = |first: &str| {
             let bundle = format!("{first}{}", foreign.cert_pem());
-            verify_cluster_info(&body(&bundle, &[]), &trust)
+            verify_cluster_info(&cluster_info_body(&bundle, &[]), &trust)
         };
         assert_eq!(
             followed_by_foreign(ca.cert_pem()).as_deref(),
@@ -261,7 +266,7 @@ mod tests {
         let relabelled = ca.cert_pem().replace("CERTIFICATE", "OTHER");
         let refused = followed_by_foreign(&relabelled);
         assert!(
-            matches!(refused, Err(VerifyError::Pin { .. })),
+            matches!(refused, Err(VerifyError::PinMismatch { .. })),
             "{refused:?}"
         );
     }
@@ -273,19 +278,22 @@ mod tests {
         let text = kontiki_pki::kubeconfig::without_user("https://192.0.2.1:6443", ca.cert_pem());
         let trust = Trust::Signature(token.clone());
         let signed = |text: &str| token.sign(text);
-        let with = |s: &str| {
+        let verify_with_signature = |s: &str| {
             verify_cluster_info(
-                &body(ca.cert_pem(), &[("jws-kubeconfig-abcdef", s)]),
+                &cluster_info_body(ca.cert_pem(), &[("jws-kubeconfig-abcdef", s)]),
                 &trust,
             )
         };
-        assert_eq!(with(&signed(&text)).as_deref(), Ok(ca.cert_pem()));
         assert_eq!(
-            with(&signed("other")),
-            Err(VerifyError::Forged("abcdef".into()))
+            verify_with_signature(&signed(&text)).as_deref(),
+            Ok(ca.cert_pem())
         );
         assert_eq!(
-            verify_cluster_info(&body(ca.cert_pem(), &[]), &trust),
+            verify_with_signature(&signed("other")),
+            Err(VerifyError::SignatureMismatch("abcdef".into()))
+        );
+        assert_eq!(
+            verify_cluster_info(&cluster_info_body(ca.cert_pem(), &[]), &trust),
             Err(VerifyError::Unsigned("abcdef".into()))
         );
     }
@@ -294,15 +302,20 @@ mod tests {
     fn clock_skew_is_an_error() {
         let at = |t: &str| t.parse::<Timestamp>().expect("a time");
         let cluster = Some(at("2030-01-01T00:00:00Z"));
-        for fits in ["2029-12-31T23:55:00Z", "2030-01-01T00:05:00Z"] {
-            assert!(check_clock(at(fits), cluster).is_ok(), "{fits}");
+        for within_limit in ["2029-12-31T23:55:00Z", "2030-01-01T00:05:00Z"] {
+            assert!(
+                check_clock(at(within_limit), cluster).is_ok(),
+                "{within_limit}"
+            );
         }
         assert!(check_clock(at("1970-01-01T00:00:00Z"), None).is_ok());
-        for (own, want) in [
+        for (local_time, want) in [
             ("2029-12-31T21:00:00Z", "is 3h behind that"),
             ("2030-01-01T00:06:10Z", "is 6m 10s ahead of that"),
         ] {
-            let e = check_clock(at(own), cluster).expect_err(own).to_string();
+            let e = check_clock(at(local_time), cluster)
+                .expect_err(local_time)
+                .to_string();
             assert!(e.contains(want), "{e}");
         }
     }

@@ -111,7 +111,7 @@ impl Kubeconfig {
             .contexts
             .iter()
             .find(|c| c.name == view.current_context);
-        let (c, u) = match (context, view.clusters.as_slice()) {
+        let (c, user) = match (context, view.clusters.as_slice()) {
             (None, [only]) if view.contexts.is_empty() => (only, None),
             (None, _) => return Err(format!("there is no context {:?}", view.current_context)),
             (Some(c), clusters) => {
@@ -120,15 +120,16 @@ impl Kubeconfig {
                     .iter()
                     .find(|c| c.name == *cluster_name)
                     .ok_or_else(|| format!("there is no cluster {cluster_name:?}"))?;
-                let u = view.users.iter().find(|u| u.name == *user_name);
+                let user = view.users.iter().find(|user| user.name == *user_name);
                 (
                     c,
-                    Some(u.ok_or_else(|| format!("there is no user {user_name:?}"))?),
+                    Some(user.ok_or_else(|| format!("there is no user {user_name:?}"))?),
                 )
             }
         };
         let (cluster_name, anonymous) = (&c.name, User::default());
-        let (user_name, u) = u.map_or(("", &anonymous), |u| (u.name.as_str(), &u.user));
+        let (user_name, user) =
+            user.map_or(("", &anonymous), |user| (user.name.as_str(), &user.user));
         let pem = |field: &str,
                    data: &Option<String>,
                    file: &Option<String>|
@@ -156,10 +157,10 @@ impl Kubeconfig {
         )?;
         let cert = pem(
             "client-certificate",
-            &u.client_certificate_data,
-            &u.client_certificate,
+            &user.client_certificate_data,
+            &user.client_certificate,
         )?;
-        let key = pem("client-key", &u.client_key_data, &u.client_key)?;
+        let key = pem("client-key", &user.client_key_data, &user.client_key)?;
         let identity = match (cert, key) {
             (Some(cert_pem), Some(key_pem)) => Some(Identity { cert_pem, key_pem }),
             (None, None) => None,
@@ -175,7 +176,7 @@ impl Kubeconfig {
                 format!("cluster {cluster_name:?} has no certificate-authority-data")
             })?,
             identity,
-            token: u.token.clone(),
+            token: user.token.clone(),
         })
     }
 }

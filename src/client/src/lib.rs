@@ -19,7 +19,7 @@ mod tunnels;
 
 pub use kubeconfig::Kubeconfig;
 pub use metrics::register_metrics;
-pub use request::escaped;
+pub use request::percent_encode;
 pub use rest_client::{Config, RawResponse, RestClient};
 
 /// Why a client cannot be configured.
@@ -30,7 +30,7 @@ pub enum SetupError {
     NoMasters,
     /// The address of a master is not valid.
     #[error("{master:?} is not the address of a master: {why}")]
-    Master {
+    InvalidMasterAddress {
         /// The address.
         master: String,
         /// The reason.

@@ -1,4 +1,4 @@
-//! [`MasterList`]: the known masters (API servers), in the order of preference. [`follow`] watches the EndpointSlice of the Service
+//! [`MasterList`]: the known masters (API servers), in the order of preference. [`watch_masters`] watches the EndpointSlice of the Service
 //! `kubernetes` for changes of the list.
 
 use std::sync::Arc;
@@ -30,7 +30,7 @@ impl MasterList {
     }
 
     /// Moves these masters, which the cluster listed before the last restart, to the front, because the configured masters may no longer exist.
-    pub(crate) fn prefer(&self, masters: Vec<http::Uri>) {
+    pub(crate) fn move_to_front(&self, masters: Vec<http::Uri>) {
         let mut order = self.order.lock();
         let configured = std::mem::take(&mut *order);
         for m in masters.into_iter().chain(configured) {
@@ -91,7 +91,7 @@ impl std::fmt::Debug for MasterList {
 
 /// Parses the address of a master.
 pub(crate) fn parse_address(text: &str) -> Result<http::Uri, SetupError> {
-    let invalid = |why: String| SetupError::Master {
+    let invalid = |why: String| SetupError::InvalidMasterAddress {
         master: text.to_owned(),
         why,
     };
@@ -121,7 +121,7 @@ impl View for EndpointSliceView {
 }
 
 /// Calls `on_change` with the masters that the cluster lists, now and with each change, until the task group ends.
-pub(crate) fn follow(
+pub(crate) fn watch_masters(
     api: &Arc<dyn Api>,
     tasks: &Tasks,
     on_change: impl Fn(Vec<http::Uri>) + Send + Sync + 'static,
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn preferred_masters_are_removed_when_they_are_no_longer_listed() {
         let m = MasterList::new(uris(&["a"]));
-        m.prefer(uris(&["b", "a", "c"]));
+        m.move_to_front(uris(&["b", "a", "c"]));
         assert_eq!(m.ordered(), uris(&["b", "a", "c"]));
         m.update(&uris(&["c", "d"]));
         assert_eq!(m.ordered(), uris(&["a", "c", "d"]));

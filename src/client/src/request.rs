@@ -12,7 +12,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 /// Percent-encodes a text for use as a path segment or a query value.
-pub fn escaped(text: &str) -> String {
+pub fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
@@ -20,7 +20,7 @@ pub fn escaped(text: &str) -> String {
 pub(crate) fn to_http_parts(request: &Request) -> (http::Method, String, &'static str) {
     let is_collection = request.verb == Verb::Create && request.subresource.is_empty();
     let name = (!is_collection).then_some(request.name.as_str());
-    let mut path = request.resource.path(some(&request.namespace), name);
+    let mut path = request.resource.path(non_empty(&request.namespace), name);
     if !request.subresource.is_empty() {
         path.push('/');
         path.push_str(request.subresource);
@@ -54,7 +54,7 @@ pub(crate) fn list_path(resource: &Resource, params: &ListParams) -> String {
         ("limit", &limit),
         ("continue", &params.continue_token),
     ];
-    with_query(resource.path(some(&params.namespace), None), &query)
+    with_query(resource.path(non_empty(&params.namespace), None), &query)
 }
 
 /// The path and query of a watch request, which the server closes after the timeout.
@@ -72,10 +72,10 @@ pub(crate) fn watch_path(
         ("fieldSelector", &params.field_selector),
         ("timeoutSeconds", &timeout),
     ];
-    with_query(resource.path(some(&params.namespace), None), &query)
+    with_query(resource.path(non_empty(&params.namespace), None), &query)
 }
 
-fn some(namespace: &str) -> Option<&str> {
+fn non_empty(namespace: &str) -> Option<&str> {
     (!namespace.is_empty()).then_some(namespace)
 }
 
@@ -97,7 +97,7 @@ mod tests {
 
     use super::*;
 
-    fn call(
+    fn http_parts_for(
         verb: Verb,
         name: &str,
         subresource: &'static str,
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn calls_have_method_path_and_media_type() {
-        let (method, path, kind) = call(Verb::Create, "", "");
+        let (method, path, kind) = http_parts_for(Verb::Create, "", "");
         assert_eq!(
             (method.as_str(), path.as_str(), kind),
             (
@@ -126,7 +126,7 @@ mod tests {
                 "application/json"
             )
         );
-        let (method, path, _) = call(Verb::Create, "p", "binding");
+        let (method, path, _) = http_parts_for(Verb::Create, "p", "binding");
         assert_eq!(
             (method.as_str(), path.as_str()),
             (
@@ -134,7 +134,7 @@ mod tests {
                 "/api/v1/namespaces/ns/pods/p/binding?fieldManager=a%20b"
             )
         );
-        let (method, path, kind) = call(Verb::Patch(PatchKind::Merge), "p", "status");
+        let (method, path, kind) = http_parts_for(Verb::Patch(PatchKind::Merge), "p", "status");
         assert!(method == "PATCH" && path.starts_with("/api/v1/namespaces/ns/pods/p/status?"));
         assert_eq!(kind, "application/merge-patch+json");
     }

@@ -60,7 +60,7 @@ struct ListMetaView {
 }
 
 /// Parses a page of a list; its items share the bytes of the body.
-pub(crate) fn list_page(body: &Bytes) -> Result<ListPage, CallError> {
+pub(crate) fn parse_list_page(body: &Bytes) -> Result<ListPage, CallError> {
     let view: ListView<'_> =
         serde_json::from_slice(body).map_err(|e| CallError::Malformed(e.to_string()))?;
     let items = view
@@ -81,7 +81,7 @@ pub(crate) fn list_page(body: &Bytes) -> Result<ListPage, CallError> {
 pub(crate) struct WatchDecoder {
     buffer: BytesMut,
     /// The buffer has no line end before this position.
-    searched: usize,
+    scanned_bytes: usize,
 }
 
 #[derive(Deserialize)]
@@ -100,29 +100,29 @@ impl WatchDecoder {
     /// The next complete event.
     pub(crate) fn next(&mut self) -> Option<Result<WatchEvent, CallError>> {
         loop {
-            let Some(at) = self.buffer[self.searched..]
+            let Some(at) = self.buffer[self.scanned_bytes..]
                 .iter()
                 .position(|b| *b == b'\n')
             else {
-                self.searched = self.buffer.len();
-                let too_long = self.searched > EVENT_BYTES_MAX;
+                self.scanned_bytes = self.buffer.len();
+                let too_long = self.scanned_bytes > EVENT_BYTES_MAX;
                 return too_long.then(|| {
                     Err(CallError::Malformed(format!(
                         "an event is over {EVENT_BYTES_MAX} bytes long"
                     )))
                 });
             };
-            let line = self.buffer.split_to(self.searched + at).freeze();
+            let line = self.buffer.split_to(self.scanned_bytes + at).freeze();
             self.buffer.advance(1);
-            self.searched = 0;
+            self.scanned_bytes = 0;
             if !line.iter().all(u8::is_ascii_whitespace) {
-                return Some(event(&line));
+                return Some(parse_event(&line));
             }
         }
     }
 }
 
-fn event(line: &Bytes) -> Result<WatchEvent, CallError> {
+fn parse_event(line: &Bytes) -> Result<WatchEvent, CallError> {
     let malformed = |e: serde_json::Error| CallError::Malformed(e.to_string());
     let view: EventView<'_> = serde_json::from_slice(line).map_err(malformed)?;
     let bytes = line.slice_ref(view.object.get().as_bytes());
@@ -166,7 +166,7 @@ mod tests {
         let body = Bytes::from_static(
             br#"{"metadata":{"resourceVersion":"5","continue":"c"},"items":[{"a":1}, {"b":2}]}"#,
         );
-        let page = list_page(&body).expect("a list");
+        let page = parse_list_page(&body).expect("a list");
         assert_eq!(
             (page.items.len(), &page.items[1][..]),
             (2, &br#"{"b":2}"#[..])
@@ -176,7 +176,7 @@ mod tests {
             ("5", "c")
         );
         assert!(
-            list_page(&Bytes::from_static(br#"{"items":null}"#))
+            parse_list_page(&Bytes::from_static(br#"{"items":null}"#))
                 .expect("a list")
                 .items
                 .is_empty()

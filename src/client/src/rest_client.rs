@@ -66,7 +66,7 @@ const LIST_BYTES_MAX: usize = 1024 * 1024 * 1024;
 pub struct Config {
     /// The masters, as in `https://10.0.0.1:6443`. The first that responds is used until it fails.
     pub masters: Vec<String>,
-    /// Masters that the cluster listed earlier ([`RestClient::follow_masters`]). They are tried before the configured masters.
+    /// Masters that the cluster listed earlier ([`RestClient::watch_masters`]). They are tried before the configured masters.
     pub known_masters: Vec<String>,
     /// The CA of the masters, as PEM.
     pub ca_pem: String,
@@ -74,9 +74,9 @@ pub struct Config {
     pub identity: Option<Identity>,
     /// The bearer token.
     pub token: Option<String>,
-    /// The id of the cluster ([`RestClient::cluster`]); masters of other clusters are not used. Without it, the cluster of the first master that
+    /// The id of the cluster ([`RestClient::cluster_id`]); masters of other clusters are not used. Without it, the cluster of the first master that
     /// responds is used.
-    pub cluster: Option<String>,
+    pub cluster_id: Option<String>,
 }
 
 impl From<Kubeconfig> for Config {
@@ -87,18 +87,18 @@ impl From<Kubeconfig> for Config {
             ca_pem: k.ca_pem,
             identity: k.identity,
             token: k.token,
-            cluster: None,
+            cluster_id: None,
         }
     }
 }
 
-/// The response to [`RestClient::raw`].
+/// The response to [`RestClient::request_raw`].
 #[derive(Clone, Debug)]
 pub struct RawResponse {
     /// The status code, which is always a success.
     pub status: StatusCode,
     /// The time at the server (the header `Date`).
-    pub time: Option<Timestamp>,
+    pub server_time: Option<Timestamp>,
     /// The body.
     pub body: Bytes,
 }
@@ -120,7 +120,7 @@ struct ClientState {
     http1_tls: RwLock<Arc<rustls::ClientConfig>>,
     authorization: Option<HeaderValue>,
     /// The ID of the cluster. Every request carries it, so that a master of another cluster answers 421.
-    cluster: OnceLock<HeaderValue>,
+    cluster_id: OnceLock<HeaderValue>,
 }
 
 impl std::fmt::Debug for RestClient {
@@ -137,20 +137,20 @@ impl RestClient {
     /// # Errors
     /// An address or the credentials are not usable.
     pub fn new(config: &Config) -> Result<RestClient, SetupError> {
-        let masters = MasterList::new(addresses(&config.masters)?);
-        masters.prefer(addresses(&config.known_masters)?);
+        let masters = MasterList::new(parse_addresses(&config.masters)?);
+        masters.move_to_front(parse_addresses(&config.known_masters)?);
         let tls = RestClient::tls(&config.ca_pem, config.identity.as_ref())?;
         let client = RestClient::with_tls(masters, tls, config.token.as_deref())?;
-        if let Some(id) = &config.cluster {
+        if let Some(id) = &config.cluster_id {
             let id = header(id, "cluster id")?;
-            client.state.cluster.get_or_init(|| id);
+            client.state.cluster_id.get_or_init(|| id);
         }
         Ok(client)
     }
 
     /// The id of the cluster, if it is known. It stays the same when the cluster is restored from a snapshot.
-    pub fn cluster(&self) -> Option<String> {
-        let id = self.state.cluster.get()?.to_str().ok()?;
+    pub fn cluster_id(&self) -> Option<String> {
+        let id = self.state.cluster_id.get()?.to_str().ok()?;
         Some(id.to_owned())
     }
 
@@ -185,10 +185,12 @@ impl RestClient {
     }
 
     /// Creates a client that does not verify the server, for responses that are verified by other means.
-    pub(crate) fn unverified(masters: &[String]) -> Result<RestClient, SetupError> {
+    pub(crate) fn without_server_verification(
+        masters: &[String],
+    ) -> Result<RestClient, SetupError> {
         let tls =
             kontiki_pki::tls::client_without_verification(&[]).map_err(SetupError::Credentials)?;
-        RestClient::with_tls(MasterList::new(addresses(masters)?), tls, None)
+        RestClient::with_tls(MasterList::new(parse_addresses(masters)?), tls, None)
     }
 
     fn with_tls(
@@ -212,7 +214,7 @@ impl RestClient {
             http1_tls: RwLock::new(http1_tls(&tls)),
             http: RwLock::new(http_client(tls)),
             authorization,
-            cluster: OnceLock::new(),
+            cluster_id: OnceLock::new(),
         });
         Ok(RestClient {
             state,
@@ -247,7 +249,7 @@ impl RestClient {
     ///
     /// # Errors
     /// The server's error, or no master responded.
-    pub async fn raw(
+    pub async fn request_raw(
         &self,
         method: http::Method,
         path: &str,
@@ -258,9 +260,14 @@ impl RestClient {
         let response = self
             .send(method, path, content_type, body, CALL_TIMEOUT)
             .await?;
-        let (status, time) = (response.status(), date(&response));
-        let body = RestClient::read(response, LIST_BYTES_MAX, CALL_TIMEOUT, maybe_done).await?;
-        Ok(RawResponse { status, time, body })
+        let (status, time) = (response.status(), date_header(&response));
+        let body =
+            RestClient::read_body(response, LIST_BYTES_MAX, CALL_TIMEOUT, maybe_done).await?;
+        Ok(RawResponse {
+            status,
+            server_time: time,
+            body,
+        })
     }
 
     /// Sends a GET to any escaped path, and returns the body as a stream without limits of length and time.
@@ -275,10 +282,10 @@ impl RestClient {
             .send(http::Method::GET, path, "", Bytes::new(), CALL_TIMEOUT)
             .await?;
         if !response.status().is_success() {
-            let error = RestClient::read(response, CALL_BYTES_MAX, CALL_TIMEOUT, false).await;
+            let error = RestClient::read_body(response, CALL_BYTES_MAX, CALL_TIMEOUT, false).await;
             return Err(error.err().unwrap_or_else(|| CallError::Unavailable {
                 reason: "the response is neither a success nor an API error".to_owned(),
-                maybe_done: false,
+                maybe_executed: false,
             }));
         }
         Ok(response
@@ -300,14 +307,14 @@ impl RestClient {
 
     /// Updates the list of masters from the endpoints of the Service `kubernetes`, until the task group ends. Configured masters stay in the
     /// list. `on_change` gets each list, to be stored for the next start ([`Config::known_masters`]).
-    pub fn follow_masters(
+    pub fn watch_masters(
         &self,
         tasks: &Tasks,
         on_change: impl Fn(Vec<String>) + Send + Sync + 'static,
     ) {
         let api: Arc<dyn Api> = Arc::new(self.clone());
         let client = self.clone();
-        crate::masters::follow(&api, tasks, move |listed| {
+        crate::masters::watch_masters(&api, tasks, move |listed| {
             if !listed.is_empty() {
                 on_change(listed.iter().map(display_address).collect());
             }
@@ -327,7 +334,7 @@ impl RestClient {
         let (mut rounds, started) = (0, tokio::time::Instant::now());
         loop {
             let sent = self
-                .send_once(&method, path, content_type, &body, timeout)
+                .try_each_master(&method, path, content_type, &body, timeout)
                 .await;
             rounds += 1;
             match sent {
@@ -344,7 +351,7 @@ impl RestClient {
 
     /// Tries the masters in order, as long as the request certainly had no effect. A response with `Retry-After` is returned only if no
     /// master responds differently.
-    async fn send_once(
+    async fn try_each_master(
         &self,
         method: &http::Method,
         path: &str,
@@ -391,7 +398,7 @@ impl RestClient {
                 Ok(Ok(response)) => {
                     state.masters.mark_available(master);
                     if let Some(id) = response.headers().get(CLUSTER_HEADER) {
-                        state.cluster.get_or_init(|| id.clone());
+                        state.cluster_id.get_or_init(|| id.clone());
                     }
                     return Ok(response);
                 }
@@ -405,7 +412,10 @@ impl RestClient {
             tracing::debug!(reason, "a request to a master failed");
             // A write that may have taken effect is not sent to another master.
             let maybe_done = !is_read && !certainly_not_done;
-            failure = Some(CallError::Unavailable { reason, maybe_done });
+            failure = Some(CallError::Unavailable {
+                reason,
+                maybe_executed: maybe_done,
+            });
             state.masters.mark_failed(master);
             if maybe_done {
                 break;
@@ -415,7 +425,8 @@ impl RestClient {
             (
                 Some(
                     e @ CallError::Unavailable {
-                        maybe_done: true, ..
+                        maybe_executed: true,
+                        ..
                     },
                 ),
                 _,
@@ -424,7 +435,7 @@ impl RestClient {
             (Some(e), None) => Err(e),
             (None, None) => Err(CallError::Unavailable {
                 reason: "no master is known".into(),
-                maybe_done: false,
+                maybe_executed: false,
             }),
         }
     }
@@ -433,7 +444,7 @@ impl RestClient {
     ///
     /// # Errors
     /// The server's error, or the response is incomplete.
-    async fn read(
+    async fn read_body(
         response: http::Response<Incoming>,
         bytes_max: usize,
         timeout: Duration,
@@ -445,7 +456,10 @@ impl RestClient {
             Limited::new(response.into_body(), bytes_max).collect(),
         )
         .await;
-        let unavailable = |reason: String| CallError::Unavailable { reason, maybe_done };
+        let unavailable = |reason: String| CallError::Unavailable {
+            reason,
+            maybe_executed: maybe_done,
+        };
         let body = match collected {
             Ok(Ok(body)) => body.to_bytes(),
             Ok(Err(e)) => {
@@ -473,7 +487,7 @@ impl RestClient {
 
 impl ClientState {
     fn cluster_header(&self) -> HeaderValue {
-        let known = self.cluster.get().cloned();
+        let known = self.cluster_id.get().cloned();
         known.unwrap_or(HeaderValue::from_static(""))
     }
 
@@ -543,7 +557,7 @@ fn display_address(master: &http::Uri) -> String {
     master.to_string().trim_end_matches('/').to_owned()
 }
 
-fn addresses(masters: &[String]) -> Result<Vec<http::Uri>, SetupError> {
+fn parse_addresses(masters: &[String]) -> Result<Vec<http::Uri>, SetupError> {
     masters
         .iter()
         .map(|m| crate::masters::parse_address(m))
@@ -551,7 +565,7 @@ fn addresses(masters: &[String]) -> Result<Vec<http::Uri>, SetupError> {
 }
 
 /// The header `Date`.
-fn date<B>(response: &http::Response<B>) -> Option<Timestamp> {
+fn date_header<B>(response: &http::Response<B>) -> Option<Timestamp> {
     let text = response.headers().get(DATE)?.to_str().ok()?;
     jiff::fmt::rfc2822::DateTimeParser::new()
         .parse_timestamp(text)
@@ -581,7 +595,7 @@ fn should_retry(rounds: u32, elapsed: Duration) -> bool {
 }
 
 fn chain(e: &(dyn Error + 'static)) -> String {
-    kontiki_base::chain(e)
+    kontiki_base::error_chain(e)
 }
 
 #[async_trait]
@@ -592,7 +606,7 @@ impl Api for RestClient {
         let response = self
             .send(method, &path, content_type, request.body, CALL_TIMEOUT)
             .await?;
-        RestClient::read(response, CALL_BYTES_MAX, CALL_TIMEOUT, maybe_done).await
+        RestClient::read_body(response, CALL_BYTES_MAX, CALL_TIMEOUT, maybe_done).await
     }
 
     async fn list(
@@ -604,7 +618,9 @@ impl Api for RestClient {
         let response = self
             .send(http::Method::GET, &path, "", Bytes::new(), LIST_TIMEOUT)
             .await?;
-        response::list_page(&RestClient::read(response, LIST_BYTES_MAX, LIST_TIMEOUT, false).await?)
+        response::parse_list_page(
+            &RestClient::read_body(response, LIST_BYTES_MAX, LIST_TIMEOUT, false).await?,
+        )
     }
 
     async fn watch(
@@ -625,7 +641,7 @@ impl Api for RestClient {
             .await?;
         if !response.status().is_success() {
             return Err(
-                RestClient::read(response, CALL_BYTES_MAX, CALL_TIMEOUT, false)
+                RestClient::read_body(response, CALL_BYTES_MAX, CALL_TIMEOUT, false)
                     .await
                     .err()
                     .unwrap_or_else(|| {
@@ -687,9 +703,10 @@ mod tests {
 
     #[tokio::test]
     async fn an_unescaped_path_is_a_bad_request() {
-        let client = RestClient::unverified(&["https://192.0.2.1:6443".into()]).expect("a client");
-        let response = client.raw(http::Method::GET, "/a b", "", Bytes::new());
+        let client = RestClient::without_server_verification(&["https://192.0.2.1:6443".into()])
+            .expect("a client");
+        let response = client.request_raw(http::Method::GET, "/a b", "", Bytes::new());
         let error = response.await.expect_err("the path has a space");
-        assert_eq!(error.refusal().map(ApiError::code), Some(400));
+        assert_eq!(error.api_error().map(ApiError::code), Some(400));
     }
 }

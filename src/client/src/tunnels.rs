@@ -10,7 +10,7 @@ use http::{HeaderValue, Request, StatusCode, Uri};
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
 use kontiki_api::CLUSTER_HEADER;
-use kontiki_base::{Backoff, CancellationToken, Tasks, chain};
+use kontiki_base::{Backoff, CancellationToken, Tasks, error_chain};
 use kontiki_reconcile::Api;
 use kontiki_tunnel::{AddressFilter, PATH, PROTOCOL};
 use rustls::pki_types::{InvalidDnsNameError, ServerName};
@@ -47,7 +47,7 @@ impl RestClient {
     pub fn maintain_tunnels(&self, api: &Arc<dyn Api>, filter: AddressFilter, tasks: &Tasks) {
         let configured = self.configured_masters();
         let (sender, mut masters) = watch::channel(configured.clone());
-        masters::follow(api, tasks, move |listed| {
+        masters::watch_masters(api, tasks, move |listed| {
             let mut wanted = configured.clone();
             wanted.extend(listed.into_iter().filter(|m| !configured.contains(m)));
             sender.send_if_modified(|old| {
@@ -71,13 +71,13 @@ impl RestClient {
                 for master in current {
                     open.entry(master.clone()).or_insert_with(|| {
                         let token = task_group.token().child_token();
-                        let keep = client.clone().keep_tunnel(
+                        let tunnel_task = client.clone().keep_tunnel_open(
                             master,
                             filter.clone(),
                             task_group.clone(),
                             token.clone(),
                         );
-                        task_group.spawn_transient("tunnel", keep);
+                        task_group.spawn_transient("tunnel", tunnel_task);
                         token
                     });
                 }
@@ -91,7 +91,7 @@ impl RestClient {
         });
     }
 
-    async fn keep_tunnel(
+    async fn keep_tunnel_open(
         self,
         master: Uri,
         filter: AddressFilter,
@@ -104,7 +104,7 @@ impl RestClient {
             tokio::select! {
                 () = token.cancelled() => return,
                 ended = self.run_tunnel(&master, &filter, &tasks) => if let Err(e) = ended {
-                    tracing::debug!(%master, error = chain(&e), "the tunnel to a master failed");
+                    tracing::debug!(%master, error = error_chain(&e), "the tunnel to a master failed");
                 }
             }
             if started.elapsed() >= BACKOFF_RESET_TIME {
@@ -147,7 +147,7 @@ impl RestClient {
             hyper::client::conn::http1::handshake::<_, Empty<Bytes>>(TokioIo::new(tls)).await?;
         tasks.spawn_transient("tunnel connection", async move {
             if let Err(e) = connection.with_upgrades().await {
-                tracing::debug!(error = chain(&e), "the connection of a tunnel failed");
+                tracing::debug!(error = error_chain(&e), "the connection of a tunnel failed");
             }
         });
         let authority = master.authority().map(ToString::to_string);

@@ -21,7 +21,7 @@ use tokio_rustls::TlsAcceptor;
 
 type Body = http_body_util::combinators::BoxBody<Bytes, std::convert::Infallible>;
 
-fn full(status: u16, v: &Value) -> http::Response<Body> {
+fn json_response(status: u16, v: &Value) -> http::Response<Body> {
     let body = Full::new(Bytes::from(v.to_string())).boxed();
     http::Response::builder()
         .status(status)
@@ -30,9 +30,9 @@ fn full(status: u16, v: &Value) -> http::Response<Body> {
 }
 
 /// The scripted API: pods can be listed and watched; creations conflict.
-fn respond(q: &http::Request<Incoming>, user: &str) -> http::Response<Body> {
-    let query = q.uri().query().unwrap_or_default();
-    match (q.method().as_str(), q.uri().path()) {
+fn respond(request: &http::Request<Incoming>, user: &str) -> http::Response<Body> {
+    let query = request.uri().query().unwrap_or_default();
+    match (request.method().as_str(), request.uri().path()) {
         ("GET", "/api/v1/pods") if query.contains("watch=true") => {
             assert!(query.contains("resourceVersion=5"), "{query}");
             let events = [
@@ -43,27 +43,27 @@ fn respond(q: &http::Request<Incoming>, user: &str) -> http::Response<Body> {
             let body = StreamBody::new(futures::stream::iter(frames));
             http::Response::new(BodyExt::boxed(body))
         }
-        ("GET", "/api/v1/pods") => full(
+        ("GET", "/api/v1/pods") => json_response(
             200,
             &json!({"metadata": {"resourceVersion": "5"}, "items": [{"metadata": {"name": "a"}}]}),
         ),
-        ("GET", "/api/v1/nodes/me") => full(200, &json!({"user": user})),
+        ("GET", "/api/v1/nodes/me") => json_response(200, &json!({"user": user})),
         ("POST", "/api/v1/namespaces/ns/pods") => {
-            assert_eq!(q.headers()["content-type"], "application/json");
-            full(
+            assert_eq!(request.headers()["content-type"], "application/json");
+            json_response(
                 409,
                 &json!({"kind": "Status", "status": "Failure", "reason": "AlreadyExists", "code": 409, "message": "there"}),
             )
         }
-        _ => full(404, &json!({})),
+        _ => json_response(404, &json!({})),
     }
 }
 
 async fn serve(ca: &Ca) -> SocketAddr {
-    serve_with(ca, respond).await
+    serve_with_handler(ca, respond).await
 }
 
-async fn serve_with(
+async fn serve_with_handler(
     ca: &Ca,
     answer: impl Fn(&http::Request<Incoming>, &str) -> http::Response<Body>
     + Clone
@@ -81,7 +81,7 @@ async fn serve_with(
     let config = tls::server(&identity, ca.cert_pem(), &["h2"]).expect("a configuration");
     let acceptor = TlsAcceptor::from(Arc::new(config));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let at = listener.local_addr().expect("an address");
+    let address = listener.local_addr().expect("an address");
     tokio::spawn(async move {
         loop {
             let (tcp, _) = listener.accept().await.expect("a connection");
@@ -97,9 +97,9 @@ async fn serve_with(
                     .and_then(|c| c.first().cloned());
                 let subject = certs.and_then(|c| kontiki_pki::Subject::from_certificate(&c).ok());
                 let user = subject.map(|s| s.user).unwrap_or_default();
-                let service = service_fn(move |q| {
+                let service = service_fn(move |request| {
                     let (user, answer) = (user.clone(), answer.clone());
-                    async move { Ok::<_, std::convert::Infallible>(answer(&q, &user)) }
+                    async move { Ok::<_, std::convert::Infallible>(answer(&request, &user)) }
                 });
                 let _ended = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
                     .serve_connection(TokioIo::new(stream), service)
@@ -107,7 +107,7 @@ async fn serve_with(
             });
         }
     });
-    at
+    address
 }
 
 fn config(ca: &Ca, masters: Vec<String>) -> Config {
@@ -182,7 +182,7 @@ async fn without_a_connection_writes_certainly_had_no_effect() {
         matches!(
             e,
             CallError::Unavailable {
-                maybe_done: false,
+                maybe_executed: false,
                 ..
             }
         ),
@@ -204,7 +204,7 @@ async fn interrupted_writes_may_have_had_an_effect() {
         ))
         .expect("issued");
     let tls = tls::server(&identity, ca.cert_pem(), &["h2"]).expect("a configuration");
-    let at = listener.local_addr().expect("an address");
+    let address = listener.local_addr().expect("an address");
     tokio::spawn(async move {
         loop {
             let (tcp, _) = listener.accept().await.expect("a connection");
@@ -221,7 +221,8 @@ async fn interrupted_writes_may_have_had_an_effect() {
             let _ended = tokio::time::timeout(Duration::from_secs(5), served).await;
         }
     });
-    let client = RestClient::new(&config(&ca, vec![format!("https://{at}")])).expect("a client");
+    let client =
+        RestClient::new(&config(&ca, vec![format!("https://{address}")])).expect("a client");
     let e = Client::new(Arc::new(client), "test")
         .create(known::pods(), "ns", &json!({}))
         .await
@@ -230,7 +231,7 @@ async fn interrupted_writes_may_have_had_an_effect() {
         matches!(
             e,
             CallError::Unavailable {
-                maybe_done: true,
+                maybe_executed: true,
                 ..
             }
         ),
@@ -239,7 +240,7 @@ async fn interrupted_writes_may_have_had_an_effect() {
 }
 
 /// Returns a request counter and a handler that answers the first `calls` requests with `status` and `Retry-After: 0`, later ones with 201.
-fn unavailable(
+fn initially_unavailable_handler(
     calls: usize,
     status: u16,
 ) -> (
@@ -250,9 +251,9 @@ fn unavailable(
     let requests = count.clone();
     let answer = move |_: &http::Request<Incoming>, _: &str| {
         if requests.fetch_add(1, Ordering::SeqCst) >= calls {
-            return full(201, &json!({"metadata": {"name": "made"}}));
+            return json_response(201, &json!({"metadata": {"name": "made"}}));
         }
-        let mut r = full(status, &json!({}));
+        let mut r = json_response(status, &json!({}));
         let now = http::HeaderValue::from_static("0");
         r.headers_mut().insert("retry-after", now);
         r
@@ -269,17 +270,17 @@ async fn requests_are_retried_after_retry_after() {
             .await
     };
     for status in [429, 503] {
-        let (requests, busy) = unavailable(2, status);
-        let (other_asked, good) = unavailable(0, status);
-        let url = |at: SocketAddr| format!("https://{at}");
-        let busy = url(serve_with(&ca, busy).await);
-        let good = url(serve_with(&ca, good).await);
+        let (requests, busy) = initially_unavailable_handler(2, status);
+        let (other_master_requests, good) = initially_unavailable_handler(0, status);
+        let url = |address: SocketAddr| format!("https://{address}");
+        let busy = url(serve_with_handler(&ca, busy).await);
+        let good = url(serve_with_handler(&ca, good).await);
         let both = RestClient::new(&config(&ca, vec![busy.clone(), good])).expect("a client");
         create(both).await.expect("the other master is available");
         let counts = || {
             (
                 requests.load(Ordering::SeqCst),
-                other_asked.load(Ordering::SeqCst),
+                other_master_requests.load(Ordering::SeqCst),
             )
         };
         assert_eq!(counts(), (1, 1));
@@ -288,16 +289,16 @@ async fn requests_are_retried_after_retry_after() {
         assert_eq!(counts().0, 3);
     }
     // The number of retries is limited, and a write that may have had an effect is not retried.
-    let (requests, never) = unavailable(usize::MAX, 503);
-    let never = format!("https://{}", serve_with(&ca, never).await);
-    let client = RestClient::new(&config(&ca, vec![never])).expect("a client");
+    let (requests, never_available) = initially_unavailable_handler(usize::MAX, 503);
+    let never_available = format!("https://{}", serve_with_handler(&ca, never_available).await);
+    let client = RestClient::new(&config(&ca, vec![never_available])).expect("a client");
     let e = create(client)
         .await
         .expect_err("the master stays unavailable");
     assert!(matches!(e, CallError::Refused(_)), "{e:?}");
     assert_eq!(requests.load(Ordering::SeqCst), 6);
-    let (requests, unknown) = unavailable(usize::MAX, 504);
-    let unknown = format!("https://{}", serve_with(&ca, unknown).await);
+    let (requests, unknown) = initially_unavailable_handler(usize::MAX, 504);
+    let unknown = format!("https://{}", serve_with_handler(&ca, unknown).await);
     let client = RestClient::new(&config(&ca, vec![unknown])).expect("a client");
     create(client).await.expect_err("the outcome is unknown");
     assert_eq!(requests.load(Ordering::SeqCst), 1);
@@ -305,12 +306,13 @@ async fn requests_are_retried_after_retry_after() {
 
 #[tokio::test]
 async fn servers_of_another_ca_are_refused() {
-    let (ours, theirs) = (
+    let (trusted_ca, foreign_ca) = (
         Ca::create("ours").expect("a CA"),
         Ca::create("theirs").expect("a CA"),
     );
-    let at = serve(&theirs).await;
-    let client = RestClient::new(&config(&ours, vec![format!("https://{at}")])).expect("a client");
+    let address = serve(&foreign_ca).await;
+    let client = RestClient::new(&config(&trusted_ca, vec![format!("https://{address}")]))
+        .expect("a client");
     let e = client
         .list(known::pods(), ListParams::default())
         .await
@@ -339,16 +341,16 @@ fn invalid_configurations_are_refused() {
 async fn many_small_unread_frames_do_not_close_the_connection() {
     const FRAMES: usize = 2000;
     let ca = Ca::create("test").expect("a CA");
-    let answer = |q: &http::Request<Incoming>, user: &str| {
-        if q.uri().path() != "/lines" {
-            return respond(q, user);
+    let answer = |request: &http::Request<Incoming>, user: &str| {
+        if request.uri().path() != "/lines" {
+            return respond(request, user);
         }
         let frames = (0..FRAMES).map(|_| Ok(Frame::data(Bytes::from_static(b"a line\n"))));
         http::Response::new(BodyExt::boxed(StreamBody::new(futures::stream::iter(
             frames,
         ))))
     };
-    let master = format!("https://{}", serve_with(&ca, answer).await);
+    let master = format!("https://{}", serve_with_handler(&ca, answer).await);
     let client = RestClient::new(&config(&ca, vec![master])).expect("a client");
     let lines = client.get_stream("/lines").await.expect("a response");
     // The frames arrive during these requests.

@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Debug)]
 pub struct ContainerdConfig {
     /// Images, snapshots and metadata; persistent.
-    pub root: PathBuf,
+    pub root_dir: PathBuf,
     /// Run-time state; need not survive a reboot.
-    pub state: PathBuf,
+    pub state_dir: PathBuf,
     /// The socket that serves CRI.
     pub socket: PathBuf,
     /// Containerd's own log file.
-    pub log: PathBuf,
+    pub log_file: PathBuf,
     /// The configuration file; rewritten at each start.
-    pub config: PathBuf,
+    pub config_file: PathBuf,
     /// The pause image.
     pub sandbox_image: String,
     /// The directory of CNI network configurations.
@@ -24,38 +24,38 @@ pub struct ContainerdConfig {
     /// The directory of CNI plugins.
     pub cni_bin_dir: PathBuf,
     /// Registry mirrors and certificates as `NAME/hosts.toml`. Containerd reads the directory at every pull; it need not exist.
-    pub registries: PathBuf,
+    pub registries_dir: PathBuf,
     /// The containerd binary.
     pub binary: PathBuf,
     /// The parent of containerd's own cgroup; empty to stay in the cgroup of the calling process.
     pub cgroup_parent: String,
     /// Whether another supervisor runs containerd; this crate then only waits for its socket.
-    pub external: bool,
+    pub is_externally_managed: bool,
 }
 
 impl ContainerdConfig {
     /// The defaults for a data directory and a directory for run-time state.
     pub fn new(data_dir: &Path, run_dir: &Path) -> ContainerdConfig {
         ContainerdConfig {
-            root: data_dir.join("containerd"),
-            state: run_dir.join("containerd"),
+            root_dir: data_dir.join("containerd"),
+            state_dir: run_dir.join("containerd"),
             socket: run_dir.join("containerd.sock"),
-            log: data_dir.join("containerd.log"),
-            config: data_dir.join("containerd.toml"),
+            log_file: data_dir.join("containerd.log"),
+            config_file: data_dir.join("containerd.toml"),
             sandbox_image: crate::pause::IMAGE.to_owned(),
             cni_conf_dir: data_dir.join("cni/net.d"),
             cni_bin_dir: PathBuf::from("/usr/lib/cni"),
-            registries: PathBuf::from("/etc/kontiki/registries"),
+            registries_dir: PathBuf::from("/etc/kontiki/registries"),
             binary: find_program("containerd", &std::env::var_os("PATH").unwrap_or_default())
                 .unwrap_or_else(|| PathBuf::from("/usr/bin/containerd")),
             cgroup_parent: String::new(),
-            external: false,
+            is_externally_managed: false,
         }
     }
 
     /// The file with the process ID of the containerd that this crate started.
     pub fn pid_file(&self) -> PathBuf {
-        self.state.with_extension("pid")
+        self.state_dir.with_extension("pid")
     }
 
     /// The `PATH` for containerd. Its own directory comes first, so that it runs the shim and the runc that were installed with it.
@@ -130,7 +130,7 @@ fn has_cap_sys_resource(status: &str) -> bool {
         .is_some_and(|caps| caps >> CAP_SYS_RESOURCE_BIT & 1 == 1)
 }
 
-fn quoted(path: &Path) -> String {
+fn toml_string(path: &Path) -> String {
     // TOML basic strings use the escapes of JSON.
     serde_json::Value::from(path.to_string_lossy()).to_string()
 }
@@ -147,29 +147,32 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
     let mut line =
         |text: String| writeln!(toml, "{text}").expect("writing to a String does not fail");
     // Naming the binary makes the file change with it, which restarts containerd.
-    line(format!("# For {}.", quoted(&config.binary)));
-    line(format!("root = {}", quoted(&config.root)));
-    line(format!("state = {}", quoted(&config.state)));
+    line(format!("# For {}.", toml_string(&config.binary)));
+    line(format!("root = {}", toml_string(&config.root_dir)));
+    line(format!("state = {}", toml_string(&config.state_dir)));
     // Each unused snapshotter costs a probe at start.
     line("disabled_plugins = [\"io.containerd.snapshotter.v1.aufs\", \"io.containerd.snapshotter.v1.btrfs\", \
           \"io.containerd.snapshotter.v1.devmapper\", \"io.containerd.snapshotter.v1.zfs\", \
           \"io.containerd.internal.v1.tracing\", \"io.containerd.tracing.processor.v1.otlp\"]"
         .into());
-    line(format!("\n[grpc]\naddress = {}", quoted(&config.socket)));
+    line(format!(
+        "\n[grpc]\naddress = {}",
+        toml_string(&config.socket)
+    ));
     line(format!(
         "\n[ttrpc]\naddress = {}",
-        quoted(&config.socket.with_extension("sock.ttrpc"))
+        toml_string(&config.socket.with_extension("sock.ttrpc"))
     ));
     if !config.cgroup_parent.is_empty() {
         line(format!(
             "\n[cgroup]\npath = {}",
-            quoted(&Path::new(&config.cgroup_parent).join("containerd"))
+            toml_string(&Path::new(&config.cgroup_parent).join("containerd"))
         ));
     }
     line("\n[plugins.\"io.containerd.grpc.v1.cri\"]".into());
     line(format!(
         "sandbox_image = {}",
-        quoted(Path::new(&config.sandbox_image))
+        toml_string(Path::new(&config.sandbox_image))
     ));
     line(format!("disable_apparmor = {}", host.apparmor_unavailable));
     line(format!(
@@ -188,18 +191,21 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
     line("stream_server_address = \"127.0.0.1\"\nstream_server_port = \"0\"".into());
     line(format!(
         "\n[plugins.\"io.containerd.grpc.v1.cri\".registry]\nconfig_path = {}",
-        quoted(&config.registries)
+        toml_string(&config.registries_dir)
     ));
     line("\n[plugins.\"io.containerd.grpc.v1.cri\".containerd]".into());
-    line(format!("snapshotter = {}", quoted(Path::new(snapshotter))));
+    line(format!(
+        "snapshotter = {}",
+        toml_string(Path::new(snapshotter))
+    ));
     line("default_runtime_name = \"runc\"".into());
     line("\n[plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.runc]\nruntime_type = \"io.containerd.runc.v2\"".into());
     line("\n[plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.runc.options]\nSystemdCgroup = false".into());
     line("\n[plugins.\"io.containerd.grpc.v1.cri\".cni]".into());
     line(format!(
         "bin_dir = {}\nconf_dir = {}",
-        quoted(&config.cni_bin_dir),
-        quoted(&config.cni_conf_dir)
+        toml_string(&config.cni_bin_dir),
+        toml_string(&config.cni_conf_dir)
     ));
     toml
 }

@@ -18,7 +18,7 @@ const CRI_MANAGED_LABEL: &str = "io.cri-containerd.image=managed";
 const CRI_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const CRI_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(30);
 
-fn ctr(config: &ContainerdConfig) -> Command {
+fn ctr_command(config: &ContainerdConfig) -> Command {
     let mut command = Command::new(config.binary.with_file_name("ctr"));
     command
         .arg("--address")
@@ -27,13 +27,13 @@ fn ctr(config: &ContainerdConfig) -> Command {
     command
 }
 
-async fn output(
+async fn run_ctr(
     mut command: Command,
     subcommand: &str,
     input: Option<&[u8]>,
 ) -> Result<String, Error> {
     let program = format!("ctr {subcommand}");
-    let run_error = |source| Error::Run {
+    let run_error = |source| Error::Spawn {
         program: program.clone(),
         source,
     };
@@ -57,7 +57,7 @@ async fn output(
         return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
     }
     let message = String::from_utf8_lossy(&out.stderr).trim().to_owned();
-    Err(Error::Failed { program, message })
+    Err(Error::CommandFailed { program, message })
 }
 
 /// Imports the built-in pause image unless it exists, and waits until the CRI plugin manages it.
@@ -70,14 +70,14 @@ pub async fn ensure_pause_image(config: &ContainerdConfig) -> Result<(), Error> 
     {
         return Ok(());
     }
-    let mut command = ctr(config);
+    let mut command = ctr_command(config);
     command.args(["images", "import", "-"]);
-    output(command, "images import", Some(&crate::pause::archive())).await?;
+    run_ctr(command, "images import", Some(&crate::pause::archive())).await?;
     let deadline = tokio::time::Instant::now() + CRI_SYNC_TIMEOUT;
     while !is_managed_by_cri(config, &config.sandbox_image).await? {
         if tokio::time::Instant::now() > deadline {
             let message = format!("the CRI plugin does not list {}", config.sandbox_image);
-            return Err(Error::Failed {
+            return Err(Error::CommandFailed {
                 program: "ctr images import".into(),
                 message,
             });
@@ -88,9 +88,9 @@ pub async fn ensure_pause_image(config: &ContainerdConfig) -> Result<(), Error> 
 }
 
 async fn is_managed_by_cri(config: &ContainerdConfig, image: &str) -> Result<bool, Error> {
-    let mut command = ctr(config);
+    let mut command = ctr_command(config);
     command.args(["images", "ls", &format!("name=={image}")]);
-    Ok(output(command, "images ls", None)
+    Ok(run_ctr(command, "images ls", None)
         .await?
         .contains(CRI_MANAGED_LABEL))
 }
@@ -121,9 +121,11 @@ pub struct Image {
 /// Containerd does not run.
 pub async fn list(config: &ContainerdConfig) -> Result<Vec<Image>, Error> {
     check_reachable(config).await?;
-    let mut command = ctr(config);
+    let mut command = ctr_command(config);
     command.args(["images", "ls"]);
-    Ok(parse_image_list(&output(command, "images ls", None).await?))
+    Ok(parse_image_list(
+        &run_ctr(command, "images ls", None).await?,
+    ))
 }
 
 /// Parses the table of `ctr images ls`: reference, media type, digest, size with its unit, and more.
@@ -149,9 +151,9 @@ fn parse_image_list(table: &str) -> Vec<Image> {
 /// The file is not an image archive, or containerd does not run.
 pub async fn import_file(config: &ContainerdConfig, path: &Path) -> Result<(), Error> {
     check_reachable(config).await?;
-    let mut command = ctr(config);
+    let mut command = ctr_command(config);
     command.args(["images", "import"]).arg(path);
-    output(command, &format!("images import {}", path.display()), None).await?;
+    run_ctr(command, &format!("images import {}", path.display()), None).await?;
     tracing::info!(archive = %path.display(), "images imported");
     Ok(())
 }
@@ -170,7 +172,7 @@ pub async fn import_directory(config: &ContainerdConfig, dir: &Path) -> Vec<Path
         match import_file(config, &path).await {
             Ok(()) => imported.push(path),
             Err(e) => tracing::error!(
-                error = kontiki_base::chain(&e),
+                error = kontiki_base::error_chain(&e),
                 "cannot import an image archive"
             ),
         }

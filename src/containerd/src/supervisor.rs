@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use kontiki_base::{Backoff, Tasks, chain};
+use kontiki_base::{Backoff, Tasks, error_chain};
 use rustix::process::{Pid, Signal};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
@@ -31,7 +31,7 @@ pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Error {
     /// A binary is not installed.
     #[error("{} is missing; on Debian: apt-get install -y {package}", binary.display())]
-    Missing {
+    BinaryMissing {
         /// The binary.
         binary: PathBuf,
         /// The Debian package that contains it.
@@ -48,7 +48,7 @@ pub enum Error {
     },
     /// A program could not be started.
     #[error("cannot run {program}")]
-    Run {
+    Spawn {
         /// The program with its subcommand.
         program: String,
         /// The cause.
@@ -57,7 +57,7 @@ pub enum Error {
     },
     /// A program exited with an error.
     #[error("{program} failed: {message}")]
-    Failed {
+    CommandFailed {
         /// The program with its subcommand.
         program: String,
         /// The program's standard error.
@@ -100,23 +100,23 @@ impl Containerd {
     /// # Errors
     /// A binary is missing, a path cannot be written, or the socket does not accept connections in time.
     pub async fn start(config: ContainerdConfig, tasks: &Tasks) -> Result<Containerd, Error> {
-        if config.external {
+        if config.is_externally_managed {
             wait_for_socket(&config).await?;
             return Ok(Containerd { config });
         }
         check_binaries(&config)?;
-        for dir in [&config.root, &config.state, &config.cni_conf_dir] {
+        for dir in [&config.root_dir, &config.state_dir, &config.cni_conf_dir] {
             create_dir(dir)?;
         }
-        for file in [&config.socket, &config.log, &config.config] {
+        for file in [&config.socket, &config.log_file, &config.config_file] {
             create_dir(file.parent().unwrap_or(Path::new("/")))?;
         }
-        let settings = containerd_toml(&config, HostRestrictions::detect(&config.root));
-        if fs::read_to_string(&config.config).ok() != Some(settings) {
+        let settings = containerd_toml(&config, HostRestrictions::detect(&config.root_dir));
+        if fs::read_to_string(&config.config_file).ok() != Some(settings) {
             // A running containerd does not reload its configuration. Containers keep running without it.
             stop(&config).await;
         }
-        let running = match adopt(&config) {
+        let running = match find_running(&config) {
             Some(pid) => {
                 tracing::info!(pid = pid.as_raw_nonzero(), "adopted the running containerd");
                 ContainerdProcess::Adopted(pid)
@@ -147,7 +147,7 @@ async fn supervise(config: &ContainerdConfig, mut running: ContainerdProcess) {
         match running {
             ContainerdProcess::Child(mut child) => {
                 let status = child.wait().await;
-                tracing::warn!(?status, log = %config.log.display(), "containerd exited, restarting it");
+                tracing::warn!(?status, log = %config.log_file.display(), "containerd exited, restarting it");
             }
             ContainerdProcess::Adopted(pid) => {
                 while uses_config(pid, config) {
@@ -166,7 +166,9 @@ async fn supervise(config: &ContainerdConfig, mut running: ContainerdProcess) {
             tokio::time::sleep(backoff.next_delay()).await;
             match spawn(config) {
                 Ok(child) => break ContainerdProcess::Child(child),
-                Err(e) => tracing::error!(error = chain(&e), "cannot start containerd, retrying"),
+                Err(e) => {
+                    tracing::error!(error = error_chain(&e), "cannot start containerd, retrying")
+                }
             }
         };
     }
@@ -178,11 +180,11 @@ fn check_binaries(config: &ContainerdConfig) -> Result<(), Error> {
     required.extend(["ctr", "containerd-shim-runc-v2"].map(|p| (dir.join(p), "containerd")));
     for (binary, package) in required {
         if !binary.exists() {
-            return Err(Error::Missing { binary, package });
+            return Err(Error::BinaryMissing { binary, package });
         }
     }
     if find_program("runc", &config.search_path()).is_none() {
-        return Err(Error::Missing {
+        return Err(Error::BinaryMissing {
             binary: PathBuf::from("/usr/sbin/runc"),
             package: "runc",
         });
@@ -198,27 +200,27 @@ fn create_dir(dir: &Path) -> Result<(), Error> {
 }
 
 fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
-    let text = containerd_toml(config, HostRestrictions::detect(&config.root));
-    fs::write(&config.config, text).map_err(|source| Error::Write {
-        path: config.config.clone(),
+    let text = containerd_toml(config, HostRestrictions::detect(&config.root_dir));
+    fs::write(&config.config_file, text).map_err(|source| Error::Write {
+        path: config.config_file.clone(),
         source,
     })?;
-    let is_log_large = fs::metadata(&config.log).is_ok_and(|m| m.len() > LOG_BYTES_MAX);
+    let is_log_large = fs::metadata(&config.log_file).is_ok_and(|m| m.len() > LOG_BYTES_MAX);
     let log = fs::OpenOptions::new()
         .create(true)
         .append(!is_log_large)
         .write(true)
         .truncate(is_log_large)
         .mode(0o640)
-        .open(&config.log)
+        .open(&config.log_file)
         .and_then(|f| Ok((f.try_clone()?, f)));
     let (out, err) = log.map_err(|source| Error::Write {
-        path: config.log.clone(),
+        path: config.log_file.clone(),
         source,
     })?;
     let child = Command::new(&config.binary)
         .arg("--config")
-        .arg(&config.config)
+        .arg(&config.config_file)
         .env("PATH", config.search_path())
         .stdin(Stdio::null())
         .stdout(out)
@@ -227,7 +229,7 @@ fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
         .process_group(0)
         .kill_on_drop(false)
         .spawn()
-        .map_err(|source| Error::Run {
+        .map_err(|source| Error::Spawn {
             program: config.binary.display().to_string(),
             source,
         })?;
@@ -239,7 +241,7 @@ fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
 }
 
 /// The process in the PID file, if it is a containerd with this configuration.
-pub(crate) fn adopt(config: &ContainerdConfig) -> Option<Pid> {
+pub(crate) fn find_running(config: &ContainerdConfig) -> Option<Pid> {
     let text = fs::read_to_string(config.pid_file()).ok()?;
     let pid = Pid::from_raw(text.trim().parse().ok()?)?;
     uses_config(pid, config).then_some(pid)
@@ -250,7 +252,7 @@ fn uses_config(pid: Pid, config: &ContainerdConfig) -> bool {
     let command = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
     command
         .split(|b| *b == 0)
-        .any(|arg| arg == config.config.as_os_str().as_encoded_bytes())
+        .any(|arg| arg == config.config_file.as_os_str().as_encoded_bytes())
 }
 
 async fn wait_for_socket(config: &ContainerdConfig) -> Result<(), Error> {
@@ -259,7 +261,7 @@ async fn wait_for_socket(config: &ContainerdConfig) -> Result<(), Error> {
         if Instant::now() > deadline {
             return Err(Error::SocketTimeout {
                 socket: config.socket.clone(),
-                log: config.log.clone(),
+                log: config.log_file.clone(),
             });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -269,7 +271,9 @@ async fn wait_for_socket(config: &ContainerdConfig) -> Result<(), Error> {
 
 /// Terminates containerd and waits for its exit; containers keep running.
 pub(crate) async fn stop(config: &ContainerdConfig) {
-    let Some(pid) = adopt(config) else { return };
+    let Some(pid) = find_running(config) else {
+        return;
+    };
     let deadline = Instant::now() + STOP_TIMEOUT;
     let mut signal = Signal::TERM;
     while uses_config(pid, config) {
@@ -307,6 +311,6 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let config = ContainerdConfig::new(dir.path(), dir.path());
         fs::write(config.pid_file(), std::process::id().to_string()).expect("written");
-        assert_eq!(adopt(&config), None);
+        assert_eq!(find_running(&config), None);
     }
 }

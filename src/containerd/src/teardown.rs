@@ -28,13 +28,13 @@ struct ProcEntry {
 /// Stops containerd and its containers, and removes its mounts and directories (the images too, unless `keep_images`). Processes
 /// and files of other containerds are not touched. Calls without anything to remove succeed.
 pub async fn remove_all(config: &ContainerdConfig, keep_images: bool) {
-    if config.external {
+    if config.is_externally_managed {
         return;
     }
     supervisor::stop(config).await;
     let deadline = tokio::time::Instant::now() + KILL_TIMEOUT;
     loop {
-        let pids = processes_of_socket(&processes(), &config.socket);
+        let pids = shims_and_descendants(&list_processes(), &config.socket);
         if pids.is_empty() || tokio::time::Instant::now() > deadline {
             break;
         }
@@ -44,29 +44,35 @@ pub async fn remove_all(config: &ContainerdConfig, keep_images: bool) {
         }
         tokio::time::sleep(KILL_POLL_INTERVAL).await;
     }
-    for dir in [&config.state, &config.root] {
-        for mount in KernelMounts.mount_points_inside(dir).unwrap_or_default() {
+    for dir in [&config.state_dir, &config.root_dir] {
+        for mount in KernelMounts
+            .mount_points_strictly_below(dir)
+            .unwrap_or_default()
+        {
             if let Err(e) = KernelMounts.unmount(&mount) {
-                tracing::warn!(error = kontiki_base::chain(&e), "cannot remove a mount");
+                tracing::warn!(
+                    error = kontiki_base::error_chain(&e),
+                    "cannot remove a mount"
+                );
             }
         }
     }
-    remove(&config.state);
+    remove_directory(&config.state_dir);
     for file in [
         config.socket.clone(),
         config.socket.with_extension("sock.ttrpc"),
         config.pid_file(),
-        config.config.clone(),
+        config.config_file.clone(),
     ] {
         // The file may not exist.
         let _ = fs::remove_file(file);
     }
     if !keep_images {
-        remove(&config.root);
+        remove_directory(&config.root_dir);
     }
 }
 
-fn remove(dir: &Path) {
+fn remove_directory(dir: &Path) {
     match kontiki_host::remove_tree(dir) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
             tracing::warn!(directory = %dir.display(), error = %e, "cannot remove a directory");
@@ -76,7 +82,7 @@ fn remove(dir: &Path) {
 }
 
 /// The shims of the containerd at this socket, and all their descendants.
-fn processes_of_socket(entries: &[ProcEntry], socket: &Path) -> Vec<i32> {
+fn shims_and_descendants(entries: &[ProcEntry], socket: &Path) -> Vec<i32> {
     let address = format!("-address {}", socket.display());
     let is_shim = |p: &ProcEntry| {
         p.same_mount_namespace
@@ -100,17 +106,17 @@ fn processes_of_socket(entries: &[ProcEntry], socket: &Path) -> Vec<i32> {
     found
 }
 
-fn processes() -> Vec<ProcEntry> {
+fn list_processes() -> Vec<ProcEntry> {
     let Ok(entries) = fs::read_dir("/proc") else {
         return Vec::new();
     };
     entries
         .flatten()
-        .filter_map(|e| process(e.file_name().to_str()?.parse().ok()?))
+        .filter_map(|e| read_process(e.file_name().to_str()?.parse().ok()?))
         .collect()
 }
 
-fn process(pid: i32) -> Option<ProcEntry> {
+fn read_process(pid: i32) -> Option<ProcEntry> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name in parentheses may itself contain spaces and parentheses.
     let mut rest = stat.rsplit_once(')')?.1.split_whitespace();
@@ -160,7 +166,7 @@ mod tests {
             p(30, 1, "vi containerd-shim-notes"),
         ];
         assert_eq!(
-            processes_of_socket(&all, Path::new("/run/x.sock")),
+            shims_and_descendants(&all, Path::new("/run/x.sock")),
             [12, 11, 10]
         );
     }

@@ -27,8 +27,8 @@ use crate::controller_utils::{add_node_indexer, add_pvc_indexer, pods_on_node, p
 use crate::views::{
     CsiDriver, NodeView, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
 };
-use crate::writes::{delete_if_unchanged, patch_if_unchanged};
-use plan::{Attachment, AttachmentPlan, PlanInput, WantedVolume, plan, unique_name};
+use crate::writes::{delete_if_same_uid, patch_if_unchanged};
+use plan::{Attachment, AttachmentPlan, DesiredVolume, PlanInput, plan, unique_volume_name};
 
 const WORKERS: usize = 4;
 const NAME: &str = "attachdetach-controller";
@@ -39,10 +39,10 @@ const BY_VOLUME: &str = "volume";
 
 /// The controller's in-memory state for one node.
 #[derive(Default)]
-struct NodeMemory {
+struct NodeState {
     unneeded_since: BTreeMap<String, Timestamp>,
     /// The last event about each volume that is not attached.
-    problems: BTreeMap<String, String>,
+    last_warnings: BTreeMap<String, String>,
 }
 
 struct AttachDetachController {
@@ -55,7 +55,7 @@ struct AttachDetachController {
     client: Client,
     recorder: EventRecorder,
     clock: Arc<dyn Clock>,
-    memory: Mutex<BTreeMap<String, NodeMemory>>,
+    node_states: Mutex<BTreeMap<String, NodeState>>,
     /// Held while a volume that only one node can use is attached, because the workers plan for several nodes at the same time.
     exclusive_attach: tokio::sync::Mutex<()>,
 }
@@ -88,20 +88,20 @@ pub fn start(context: &ControllerContext) {
         client: context.client(NAME),
         recorder: context.recorder(NAME),
         clock: context.clock.clone(),
-        memory: Mutex::default(),
+        node_states: Mutex::default(),
         exclusive_attach: tokio::sync::Mutex::default(),
     });
     let q = queue.clone();
     pods.add_event_handler(move |e| {
         let pod = e.object();
-        if !pod.node_name.is_empty() && !pod.claims.is_empty() {
+        if !pod.node_name.is_empty() && !pod.pvc_names.is_empty() {
             q.add(pod.node_name.clone());
         }
     });
     let (q, p) = (queue.clone(), pods.clone());
     claims.add_event_handler(move |e| {
         let m = &e.object().metadata;
-        add_nodes(&q, &pods_using_pvc(&p, &m.namespace, &m.name));
+        enqueue_nodes_of_pods(&q, &pods_using_pvc(&p, &m.namespace, &m.name));
     });
     let q = queue.clone();
     controller.nodes.add_event_handler(move |e| {
@@ -130,7 +130,10 @@ pub fn start(context: &ControllerContext) {
                 .volumes
                 .get("", name)
                 .filter(|v| !v.is_multi_attach_allowed());
-            add_nodes(&q, &volume.map(|v| c.pods_of(&v)).unwrap_or_default());
+            enqueue_nodes_of_pods(
+                &q,
+                &volume.map(|v| c.pods_using_volume(&v)).unwrap_or_default(),
+            );
         }
     });
     let (q, n) = (queue.clone(), controller.nodes.clone());
@@ -141,7 +144,7 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, controller);
 }
 
-fn add_nodes(queue: &WorkQueue<String>, pods: &[Arc<Pod>]) {
+fn enqueue_nodes_of_pods(queue: &WorkQueue<String>, pods: &[Arc<Pod>]) {
     let nodes = pods.iter().map(|p| &p.node_name);
     for node in nodes.filter(|n| !n.is_empty()) {
         queue.add(node.clone());
@@ -172,26 +175,32 @@ impl Reconciler<String> for AttachDetachController {
             self.drivers.wait_for_sync()
         );
         let node = self.nodes.get("", node_name);
-        let wanted = self.wanted(node_name);
-        let attachments = self.attachments_of(node_name);
-        let mut memory = self.memory.lock().remove(node_name).unwrap_or_default();
-        let unneeded_since = std::mem::take(&mut memory.unneeded_since);
+        let desired = self.desired_volumes(node_name);
+        let attachments = self.managed_attachments(node_name);
+        let mut node_state = self
+            .node_states
+            .lock()
+            .remove(node_name)
+            .unwrap_or_default();
+        let unneeded_since = std::mem::take(&mut node_state.unneeded_since);
         let now = self.clock.now();
         let plan = plan(&PlanInput {
             node: node.as_deref(),
-            wanted: &wanted,
+            desired: &desired,
             attachments: &attachments,
             unneeded_since: &unneeded_since,
             now,
         });
-        memory.unneeded_since.clone_from(&plan.unneeded_since);
-        self.report_problems(&plan, &wanted, &attachments, &mut memory.problems);
-        if !memory.unneeded_since.is_empty() || !memory.problems.is_empty() {
-            self.memory.lock().insert(node_name.clone(), memory);
+        node_state.unneeded_since.clone_from(&plan.unneeded_since);
+        self.record_attach_failures(&plan, &desired, &attachments, &mut node_state.last_warnings);
+        if !node_state.unneeded_since.is_empty() || !node_state.last_warnings.is_empty() {
+            self.node_states
+                .lock()
+                .insert(node_name.clone(), node_state);
         }
-        self.execute(node_name, node.as_deref(), &plan, &wanted)
+        self.execute(node_name, node.as_deref(), &plan, &desired)
             .await?;
-        Ok(match plan.wake_at {
+        Ok(match plan.requeue_at {
             Some(at) => Action::RequeueAfter(at.duration_since(now).unsigned_abs()),
             None => Action::AwaitChange,
         })
@@ -200,7 +209,7 @@ impl Reconciler<String> for AttachDetachController {
 
 impl AttachDetachController {
     /// The pods that use a volume.
-    fn pods_of(&self, volume: &PersistentVolume) -> Vec<Arc<Pod>> {
+    fn pods_using_volume(&self, volume: &PersistentVolume) -> Vec<Arc<Pod>> {
         let claim = volume.spec.claim_ref.as_ref();
         let pods = claim.map(|c| pods_using_pvc(&self.pods, &c.namespace, &c.name));
         let mut pods = pods.unwrap_or_default();
@@ -209,13 +218,13 @@ impl AttachDetachController {
     }
 
     /// The volumes that have to be attached for the pods of a node.
-    fn wanted(&self, node: &str) -> Vec<WantedVolume> {
-        let mut wanted: BTreeMap<String, WantedVolume> = BTreeMap::new();
+    fn desired_volumes(&self, node: &str) -> Vec<DesiredVolume> {
+        let mut desired: BTreeMap<String, DesiredVolume> = BTreeMap::new();
         for pod in pods_on_node(&self.pods, node) {
             if pod.is_terminated() {
                 continue;
             }
-            let claims = pod.claims.iter();
+            let claims = pod.pvc_names.iter();
             let claims = claims.filter_map(|c| self.claims.get(&pod.metadata.namespace, c));
             for claim in claims {
                 let volume = self.volumes.get("", &claim.spec.volume_name);
@@ -228,16 +237,16 @@ impl AttachDetachController {
                 };
                 let name = &volume.metadata.name;
                 let is_attached_elsewhere = self.is_attached_elsewhere(name, node);
-                let new = || WantedVolume {
+                let new = || DesiredVolume {
                     volume: volume.clone(),
                     pods: Vec::new(),
                     is_attached_elsewhere,
                 };
-                let entry = wanted.entry(name.clone()).or_insert_with(new);
+                let entry = desired.entry(name.clone()).or_insert_with(new);
                 entry.pods.push(pod.clone());
             }
         }
-        wanted.into_values().collect()
+        desired.into_values().collect()
     }
 
     fn is_attached_elsewhere(&self, volume: &str, node: &str) -> bool {
@@ -253,14 +262,14 @@ impl AttachDetachController {
     }
 
     /// The attachments of a node that this controller has created.
-    fn attachments_of(&self, node: &str) -> Vec<Attachment> {
+    fn managed_attachments(&self, node: &str) -> Vec<Attachment> {
         let on_node = self.attachments.by_index(BY_NODE, node).into_iter();
         let managed = on_node.filter_map(|object| {
             let name = object.spec.source.persistent_volume_name.as_ref()?;
             let volume = self.volumes.get("", name)?;
             let is_own = object.metadata.name == attachment_name(&volume, node);
             is_own.then(|| Attachment {
-                unique_name: unique_name(&volume),
+                unique_name: unique_volume_name(&volume),
                 object,
             })
         });
@@ -272,25 +281,30 @@ impl AttachDetachController {
         node_name: &str,
         node: Option<&NodeView>,
         plan: &AttachmentPlan<'_>,
-        wanted: &[WantedVolume],
+        desired: &[DesiredVolume],
     ) -> Result<(), CallError> {
-        if let Some(node) = node.filter(|n| n.status.volumes_attached != plan.attached) {
-            let patch = json!({"status": {"volumesAttached": plan.attached}});
+        if let Some(node) = node.filter(|n| n.status.volumes_attached != plan.volumes_attached) {
+            let patch = json!({"status": {"volumesAttached": plan.volumes_attached}});
             let r = known::nodes();
             patch_if_unchanged(&self.client, &self.nodes, r, node, "status", patch).await?;
             let listed = &node.status.volumes_attached;
             let newly_attached: BTreeSet<&str> = plan
-                .attached
+                .volumes_attached
                 .iter()
                 .filter(|a| !listed.contains(a))
                 .map(|a| &*a.name)
                 .collect();
-            for wanted_volume in wanted {
-                if newly_attached.contains(&*unique_name(&wanted_volume.volume)) {
-                    let name = &wanted_volume.volume.metadata.name;
+            for desired_volume in desired {
+                if newly_attached.contains(&*unique_volume_name(&desired_volume.volume)) {
+                    let name = &desired_volume.volume.metadata.name;
                     let text = format!("AttachVolume.Attach succeeded for volume {name:?} ");
                     let is_warning = false;
-                    self.report(wanted_volume, is_warning, "SuccessfulAttachVolume", &text);
+                    self.record_pod_events(
+                        desired_volume,
+                        is_warning,
+                        "SuccessfulAttachVolume",
+                        &text,
+                    );
                 }
             }
         }
@@ -302,28 +316,28 @@ impl AttachDetachController {
                 volume = a.unique_name,
                 "detaching"
             );
-            delete_if_unchanged(&self.client, storage_resource("volumeattachments"), m).await?;
+            delete_if_same_uid(&self.client, storage_resource("volumeattachments"), m).await?;
         }
-        for wanted_volume in &plan.attach {
-            let is_exclusive = !wanted_volume.volume.is_multi_attach_allowed();
+        for desired_volume in &plan.attach {
+            let is_exclusive = !desired_volume.volume.is_multi_attach_allowed();
             let _guard = if is_exclusive {
                 Some(self.exclusive_attach.lock().await)
             } else {
                 None
             };
             if is_exclusive
-                && self.is_attached_elsewhere(&wanted_volume.volume.metadata.name, node_name)
+                && self.is_attached_elsewhere(&desired_volume.volume.metadata.name, node_name)
             {
                 continue;
             }
             let r = storage_resource("volumeattachments");
-            let csi = wanted_volume.volume.spec.csi.clone().unwrap_or_default();
+            let csi = desired_volume.volume.spec.csi.clone().unwrap_or_default();
             let object = json!({
                 "apiVersion": r.api_version(), "kind": r.kind,
-                "metadata": {"name": attachment_name(&wanted_volume.volume, node_name)},
+                "metadata": {"name": attachment_name(&desired_volume.volume, node_name)},
                 "spec": {
                     "attacher": csi.driver, "nodeName": node_name,
-                    "source": {"persistentVolumeName": wanted_volume.volume.metadata.name},
+                    "source": {"persistentVolumeName": desired_volume.volume.metadata.name},
                 },
             });
             match self.client.create(r, "", &object).await {
@@ -336,19 +350,19 @@ impl AttachDetachController {
     }
 
     /// Records an event about each volume that cannot be attached, unless it would repeat the previous event.
-    fn report_problems(
+    fn record_attach_failures(
         &self,
         plan: &AttachmentPlan<'_>,
-        wanted: &[WantedVolume],
+        desired: &[DesiredVolume],
         attachments: &[Attachment],
-        problems: &mut BTreeMap<String, String>,
+        last_warnings: &mut BTreeMap<String, String>,
     ) {
         let mut current = BTreeMap::new();
-        for wanted_volume in &plan.blocked {
-            let name = &wanted_volume.volume.metadata.name;
-            let users = self.pods_of(&wanted_volume.volume);
+        for desired_volume in &plan.multi_attach_conflicts {
+            let name = &desired_volume.volume.metadata.name;
+            let users = self.pods_using_volume(&desired_volume.volume);
             let is_on_other_node = |p: &&Arc<Pod>| {
-                wanted_volume
+                desired_volume
                     .pods
                     .iter()
                     .all(|local| local.node_name != p.node_name)
@@ -367,13 +381,13 @@ impl AttachDetachController {
             current.insert(
                 name,
                 (
-                    *wanted_volume,
+                    *desired_volume,
                     format!("Multi-Attach error for volume {name:?} {why}"),
                 ),
             );
         }
-        for wanted_volume in wanted {
-            let name = &wanted_volume.volume.metadata.name;
+        for desired_volume in desired {
+            let name = &desired_volume.volume.metadata.name;
             let mut volume_attachments = attachments
                 .iter()
                 .filter(|a| a.object.spec.source.persistent_volume_name.as_ref() == Some(name));
@@ -381,23 +395,29 @@ impl AttachDetachController {
             if let Some(e) = error {
                 let why = &e.message;
                 let text = format!("AttachVolume.Attach failed for volume {name:?} : {why}");
-                current.insert(name, (wanted_volume, text));
+                current.insert(name, (desired_volume, text));
             }
         }
-        for (name, (wanted_volume, text)) in &current {
-            if problems.get(*name) != Some(text) {
+        for (name, (desired_volume, text)) in &current {
+            if last_warnings.get(*name) != Some(text) {
                 let is_warning = true;
-                self.report(wanted_volume, is_warning, "FailedAttachVolume", text);
+                self.record_pod_events(desired_volume, is_warning, "FailedAttachVolume", text);
             }
         }
         let texts = current
             .into_iter()
             .map(|(name, (_, text))| (name.clone(), text));
-        *problems = texts.collect();
+        *last_warnings = texts.collect();
     }
 
-    fn report(&self, wanted_volume: &WantedVolume, is_warning: bool, reason: &str, text: &str) {
-        for pod in &wanted_volume.pods {
+    fn record_pod_events(
+        &self,
+        desired_volume: &DesiredVolume,
+        is_warning: bool,
+        reason: &str,
+        text: &str,
+    ) {
+        for pod in &desired_volume.pods {
             let pod_ref = ObjectRef::new(known::pods(), &pod.metadata);
             if is_warning {
                 self.recorder.warning(pod_ref, reason, text);

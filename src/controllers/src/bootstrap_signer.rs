@@ -40,7 +40,7 @@ impl View for ClusterInfo {
 }
 
 struct BootstrapSigner {
-    info: Informer<ClusterInfo>,
+    cluster_info: Informer<ClusterInfo>,
     tokens: Informer<BootstrapTokenSecret>,
     client: Client,
     clock: Arc<dyn Clock>,
@@ -64,7 +64,7 @@ pub fn start(context: &ControllerContext) {
     let q = queue.clone();
     tokens.add_event_handler(move |_| q.add(()));
     let controller = BootstrapSigner {
-        info,
+        cluster_info: info,
         tokens,
         client: context.client("bootstrap-signer"),
         clock: context.clock.clone(),
@@ -82,15 +82,15 @@ fn plan<'a>(
     let Some(kubeconfig) = data.get(CLUSTER_INFO_KUBECONFIG) else {
         return Map::new();
     };
-    let wanted: BTreeMap<String, String> = tokens
-        .filter_map(|t| t.signing(now))
+    let signatures: BTreeMap<String, String> = tokens
+        .filter_map(|t| t.signing_token(now))
         .map(|t| (format!("{SIGNATURE_PREFIX}{}", t.id()), t.sign(kubeconfig)))
         .collect();
     let removals = data
         .keys()
-        .filter(|k| k.starts_with(SIGNATURE_PREFIX) && !wanted.contains_key(*k))
+        .filter(|k| k.starts_with(SIGNATURE_PREFIX) && !signatures.contains_key(*k))
         .map(|k| (k.clone(), Value::Null));
-    let updates = wanted
+    let updates = signatures
         .iter()
         .filter(|(k, v)| data.get(*k) != Some(*v))
         .map(|(k, v)| (k.clone(), v.as_str().into()));
@@ -104,8 +104,14 @@ impl Reconciler<()> for BootstrapSigner {
     }
 
     async fn reconcile(&self, _: &()) -> Result<Action, CallError> {
-        tokio::join!(self.info.wait_for_sync(), self.tokens.wait_for_sync());
-        let Some(info) = self.info.get(CLUSTER_INFO_NAMESPACE, CLUSTER_INFO_NAME) else {
+        tokio::join!(
+            self.cluster_info.wait_for_sync(),
+            self.tokens.wait_for_sync()
+        );
+        let Some(info) = self
+            .cluster_info
+            .get(CLUSTER_INFO_NAMESPACE, CLUSTER_INFO_NAME)
+        else {
             return Ok(Action::AwaitChange);
         };
         let tokens = self.tokens.list();
@@ -114,7 +120,7 @@ impl Reconciler<()> for BootstrapSigner {
             return Ok(Action::AwaitChange);
         }
         let (r, patch) = (known::configmaps(), json!({ "data": changes }));
-        patch_if_unchanged(&self.client, &self.info, r, &*info, "", patch).await?;
+        patch_if_unchanged(&self.client, &self.cluster_info, r, &*info, "", patch).await?;
         Ok(Action::AwaitChange)
     }
 }

@@ -116,7 +116,7 @@ mod tests {
         Arc::new(serde_json::from_value(v).expect("a role"))
     }
 
-    fn plain(name: &str, to: &str, verb: &str) -> Arc<ClusterRole> {
+    fn role_aggregated_to(name: &str, to: &str, verb: &str) -> Arc<ClusterRole> {
         let metadata = json!({"name": name, "labels": {format!("to-{to}"): "true"}});
         role(json!({"metadata": metadata, "rules": [{"verbs": [verb]}]}))
     }
@@ -128,10 +128,10 @@ mod tests {
             json!({"metadata": {"name": "edit", "labels": {"to-edit": "true"}}, "aggregationRule": rule, "rules": null}),
         );
         let all = [
-            plain("b", "edit", "create"),
-            plain("a", "edit", "get"),
-            plain("c", "edit", "get"),
-            plain("d", "view", "list"),
+            role_aggregated_to("b", "edit", "create"),
+            role_aggregated_to("a", "edit", "get"),
+            role_aggregated_to("c", "edit", "get"),
+            role_aggregated_to("d", "view", "list"),
             edit.clone(),
         ];
         let rules = plan(&edit, &all).expect("rules are missing");

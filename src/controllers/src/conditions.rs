@@ -32,7 +32,7 @@ pub fn remove(conditions: &mut Vec<Condition>, kind: &str) {
 mod tests {
     use super::*;
 
-    fn c(status: &str, reason: &str, time: &str) -> Condition {
+    fn ready_condition(status: &str, reason: &str, time: &str) -> Condition {
         let time = Some(time.to_owned());
         Condition {
             kind: "Ready".into(),
@@ -46,10 +46,10 @@ mod tests {
 
     #[test]
     fn times_change_only_with_the_status_or_reason() {
-        let mut list = vec![c("True", "a", "1")];
-        set(&mut list, c("True", "a", "2"));
-        assert_eq!(list, [c("True", "a", "1")]);
-        set(&mut list, c("True", "b", "2"));
+        let mut list = vec![ready_condition("True", "a", "1")];
+        set(&mut list, ready_condition("True", "a", "2"));
+        assert_eq!(list, [ready_condition("True", "a", "1")]);
+        set(&mut list, ready_condition("True", "b", "2"));
         assert_eq!(
             (
                 list[0].last_transition_time.as_deref(),
@@ -57,7 +57,7 @@ mod tests {
             ),
             (Some("1"), Some("2"))
         );
-        set(&mut list, c("False", "b", "3"));
+        set(&mut list, ready_condition("False", "b", "3"));
         assert_eq!(list[0].last_transition_time.as_deref(), Some("3"));
         remove(&mut list, "Ready");
         assert!(list.is_empty());

@@ -11,12 +11,12 @@ mod hash;
 mod int_or_percent;
 mod pod_control;
 mod pod_index;
-mod reconcile_intervals;
+mod reconcile_throttle;
 mod revision_history;
 
 pub(crate) use active_pods::sort_for_deletion;
 pub(crate) use controller_ref_manager::{
-    ControllerRefManager, Owner, claim, enqueue_controllers_of,
+    ControllerRefManager, Owner, enqueue_owners_on_change, plan_claims,
 };
 pub(crate) use expectations::DeletionExpectations;
 pub(crate) use hash::safe_hash;
@@ -26,7 +26,7 @@ pub(crate) use pod_index::{
     add_node_indexer, add_pod_indexers, add_pvc_indexer, orphan_pods, pods_controlled_by,
     pods_on_node, pods_using_pvc,
 };
-pub(crate) use reconcile_intervals::ReconcileIntervals;
+pub(crate) use reconcile_throttle::ReconcileThrottle;
 pub(crate) use revision_history::RevisionHistory;
 
 /// The maximum number of pods that one reconciliation of a ReplicaSet creates or deletes, or one of a StatefulSet creates (upstream's

@@ -90,10 +90,10 @@ impl Reconciler<Key> for CronJobController {
             }
         }
         for job in &plan.delete {
-            self.delete(&cron_job, job).await?;
+            self.delete_job(&cron_job, job).await?;
         }
         if let Some(scheduled) = plan.create {
-            let active = self.create(&cron_job, scheduled).await?;
+            let active = self.create_job(&cron_job, scheduled).await?;
             plan.status.active.extend(active);
             plan.status.last_schedule_time = Some(time_text(scheduled));
         }
@@ -117,7 +117,7 @@ impl Reconciler<Key> for CronJobController {
 }
 
 impl CronJobController {
-    async fn delete(&self, cron_job: &CronJob, job: &Job) -> Result<(), CallError> {
+    async fn delete_job(&self, cron_job: &CronJob, job: &Job) -> Result<(), CallError> {
         let m = &job.metadata;
         let options = DeleteOptions {
             propagation_policy: Some("Background"),
@@ -143,7 +143,7 @@ impl CronJobController {
     }
 
     /// Creates the Job for a scheduled time, and returns a reference to it. Returns `None` if another object has its name.
-    async fn create(
+    async fn create_job(
         &self,
         cron_job: &CronJob,
         scheduled: Timestamp,

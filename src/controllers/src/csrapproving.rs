@@ -41,14 +41,14 @@ struct CsrKey {
     name: String,
     /// Set when the request is queued again, [`NODE_TIMEOUT`] after the first check whether its node is alive: the resourceVersion that the
     /// node's Lease had at that check.
-    lease: Option<String>,
+    lease_version: Option<String>,
 }
 
 impl CsrKey {
     fn new(name: &str) -> CsrKey {
         CsrKey {
             name: name.to_owned(),
-            lease: None,
+            lease_version: None,
         }
     }
 }
@@ -139,7 +139,7 @@ impl ApprovalPermission {
 }
 
 /// Returns the permissions of which any one suffices for this request; empty if it is not for the client certificate of a node.
-fn permissions(
+fn sufficient_permissions(
     csr: &CertificateSigningRequest,
     request: &Pkcs10Request,
 ) -> Vec<ApprovalPermission> {
@@ -205,12 +205,22 @@ impl CsrApprovingController {
                     self.nodes.get("", name),
                     self.leases.get(LEASE_NAMESPACE, name),
                 );
-                match liveness(node.as_deref(), lease.as_deref(), key.lease.as_deref()) {
+                match liveness(
+                    node.as_deref(),
+                    lease.as_deref(),
+                    key.lease_version.as_deref(),
+                ) {
                     NodeLiveness::Dead => {}
                     NodeLiveness::Unknown(lease) => {
                         let name = key.name.clone();
                         let lease = Some(lease);
-                        self.queue.add_after(CsrKey { name, lease }, NODE_TIMEOUT);
+                        self.queue.add_after(
+                            CsrKey {
+                                name,
+                                lease_version: lease,
+                            },
+                            NODE_TIMEOUT,
+                        );
                         return Ok(Action::AwaitChange);
                     }
                     NodeLiveness::Alive => {
@@ -323,13 +333,13 @@ impl Reconciler<CsrKey> for CsrApprovingController {
         let Some(csr) = csr.filter(|c| c.state() == CsrState::Pending) else {
             return Ok(Action::AwaitChange);
         };
-        let Some(request) = csr.request() else {
+        let Some(request) = csr.parse_request() else {
             return Ok(Action::AwaitChange);
         };
         if Signer::from_name(&csr.spec.signer_name) == Some(Signer::KubeletServing) {
             return self.approve_serving_certificate(&csr, &request).await;
         }
-        let permissions = permissions(&csr, &request);
+        let permissions = sufficient_permissions(&csr, &request);
         self.approve_client_certificate(key, &csr, &request, &permissions)
             .await
     }
@@ -353,7 +363,7 @@ mod tests {
         assert_ne!(node_name("system:node:system:node:n1"), "n1");
     }
 
-    fn wanted(signer: &str, user: &str, group: &str) -> Vec<ApprovalPermission> {
+    fn permissions_for_request(signer: &str, user: &str, group: &str) -> Vec<ApprovalPermission> {
         let profile = Profile::client("system:node:n1", group);
         let csr = csr(
             signer,
@@ -361,7 +371,7 @@ mod tests {
             &profile,
             &["digital signature", "client auth"],
         );
-        permissions(&csr, &csr.request().expect("a request"))
+        sufficient_permissions(&csr, &csr.parse_request().expect("a request"))
     }
 
     #[test]
@@ -369,17 +379,23 @@ mod tests {
         use ApprovalPermission::{NodeClient, SelfNodeClient};
         let signer = "kube-apiserver-client-kubelet";
         assert_eq!(
-            wanted(signer, "system:node:n1", "system:nodes"),
+            permissions_for_request(signer, "system:node:n1", "system:nodes"),
             [SelfNodeClient, NodeClient]
         );
         assert_eq!(
-            wanted(signer, "system:bootstrap:abcdef", "system:nodes"),
+            permissions_for_request(signer, "system:bootstrap:abcdef", "system:nodes"),
             [NodeClient]
         );
         // Subjects that are not nodes are not approved automatically.
-        assert_eq!(wanted(signer, "system:node:n1", "system:masters"), []);
+        assert_eq!(
+            permissions_for_request(signer, "system:node:n1", "system:masters"),
+            []
+        );
         let signer = "kube-apiserver-client";
-        assert_eq!(wanted(signer, "system:node:n1", "system:nodes"), []);
+        assert_eq!(
+            permissions_for_request(signer, "system:node:n1", "system:nodes"),
+            []
+        );
     }
 
     #[test]
@@ -399,8 +415,8 @@ mod tests {
             liveness(Some(&unknown), Some(&lease("1")), None),
             NodeLiveness::Dead
         );
-        let perhaps = liveness(Some(&ready), Some(&lease("1")), None);
-        assert_eq!(perhaps, NodeLiveness::Unknown("1".into()));
+        let first_check = liveness(Some(&ready), Some(&lease("1")), None);
+        assert_eq!(first_check, NodeLiveness::Unknown("1".into()));
         assert_eq!(
             liveness(Some(&ready), Some(&lease("1")), Some("1")),
             NodeLiveness::Dead

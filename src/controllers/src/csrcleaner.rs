@@ -12,7 +12,7 @@ use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQue
 
 use crate::context::ControllerContext;
 use crate::views::{CertificateSigningRequest, CsrState};
-use crate::writes::delete_if_unchanged;
+use crate::writes::delete_if_same_uid;
 
 const WORKERS: usize = 1;
 /// How long a request is kept after it was approved, denied or failed.
@@ -60,7 +60,7 @@ fn expiration(csr: &CertificateSigningRequest) -> Option<Timestamp> {
             after_condition("Approved", PENDING_TTL)
         }
         CsrState::Approved => {
-            let not_after = Validity::of(&csr.certificate_pem())
+            let not_after = Validity::from_pem(&csr.certificate_pem())
                 .ok()
                 .map(|v| v.not_after);
             [after_condition("Approved", DECIDED_TTL), not_after]
@@ -91,7 +91,7 @@ impl Reconciler<String> for CsrCleaner {
             return Ok(Action::RequeueAfter(remaining.min(RECHECK_INTERVAL_MAX)));
         }
         let r = known::certificatesigningrequests();
-        delete_if_unchanged(&self.client, r, &csr.metadata).await?;
+        delete_if_same_uid(&self.client, r, &csr.metadata).await?;
         Ok(Action::AwaitChange)
     }
 }
@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    fn ends(kind: &str, certificate: &str) -> Option<String> {
+    fn expiration_with_condition(kind: &str, certificate: &str) -> Option<String> {
         let mut object = json!({
             "metadata": {"name": "csr-1", "creationTimestamp": "2030-01-01T00:00:00Z"},
             "status": {"certificate": STANDARD.encode(certificate)},
@@ -122,24 +122,33 @@ mod tests {
     #[test]
     fn decided_and_pending_requests_expire() {
         let hour_later = Some("2030-01-01T11:00:00Z".to_owned());
-        assert_eq!(ends("", "").as_deref(), Some("2030-01-02T00:00:00Z"));
-        assert_eq!(ends("Denied", ""), hour_later);
-        assert_eq!(ends("Failed", ""), hour_later);
         assert_eq!(
-            ends("Approved", "").as_deref(),
+            expiration_with_condition("", "").as_deref(),
+            Some("2030-01-02T00:00:00Z")
+        );
+        assert_eq!(expiration_with_condition("Denied", ""), hour_later);
+        assert_eq!(expiration_with_condition("Failed", ""), hour_later);
+        assert_eq!(
+            expiration_with_condition("Approved", "").as_deref(),
             Some("2030-01-02T10:00:00Z")
         );
-        assert_eq!(ends("Approved", "no certificate"), hour_later);
+        assert_eq!(
+            expiration_with_condition("Approved", "no certificate"),
+            hour_later
+        );
     }
 
     #[test]
     fn an_approved_request_expires_with_its_certificate() {
         let ca = Ca::create("kubernetes").expect("a CA");
         let issued = ca.issue(&Profile::client("u", "g")).expect("issued");
-        let validity = Validity::of(&issued.cert_pem).expect("a validity");
+        let validity = Validity::from_pem(&issued.cert_pem).expect("a validity");
         let want = validity
             .not_after
             .min("2030-01-01T11:00:00Z".parse().expect("a time"));
-        assert_eq!(ends("Approved", &issued.cert_pem), Some(want.to_string()));
+        assert_eq!(
+            expiration_with_condition("Approved", &issued.cert_pem),
+            Some(want.to_string())
+        );
     }
 }

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::object::time_text;
-use kontiki_base::{Clock, chain};
+use kontiki_base::{Clock, error_chain};
 use kontiki_pki::Ca;
 use kontiki_pki::sign::{SigningPolicy, Usage};
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQueue, run};
@@ -68,7 +68,7 @@ fn plan(csr: &CertificateSigningRequest, duration: Duration, now: Timestamp) -> 
         return None;
     }
     let signer = Signer::from_name(&csr.spec.signer_name)?;
-    let Some(request) = csr.request() else {
+    let Some(request) = csr.parse_request() else {
         return Some(Command::Fail(
             "the certificate request cannot be parsed, or its signature is invalid".into(),
         ));
@@ -102,14 +102,14 @@ fn requested_duration(requested_seconds: Option<i64>, longest: Duration) -> Dura
     }
 }
 
-fn validity(life: Duration, now: Timestamp) -> (Timestamp, Timestamp) {
+fn validity(lifetime: Duration, now: Timestamp) -> (Timestamp, Timestamp) {
     // A validity below `CERTIFICATE_DURATION_MIN` only occurs if the cluster is configured with one. Then the backdating is limited to half
     // of that validity.
-    let backdate = BACKDATE.min(life / 2);
-    let until_expiry = if life < BACKDATED_DURATION_MIN {
-        life
+    let backdate = BACKDATE.min(lifetime / 2);
+    let until_expiry = if lifetime < BACKDATED_DURATION_MIN {
+        lifetime
     } else {
-        life - backdate
+        lifetime - backdate
     };
     let signed = |d: Duration| SignedDuration::try_from(d).unwrap_or(SignedDuration::MAX);
     (
@@ -135,7 +135,7 @@ impl Reconciler<String> for CsrSigningController {
             None => return Ok(Action::AwaitChange),
             Some(Command::Sign(policy)) => match self.ca.sign(&csr.request_pem(), &policy) {
                 Ok(pem) => json!({"certificate": STANDARD.encode(pem)}),
-                Err(e) => failed_status(&csr, chain(&e), now),
+                Err(e) => failed_status(&csr, error_chain(&e), now),
             },
             Some(Command::Fail(why)) => failed_status(&csr, why, now),
         };
@@ -171,7 +171,7 @@ mod tests {
 
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-    fn approved(usages: &[&str]) -> CertificateSigningRequest {
+    fn approved_csr(usages: &[&str]) -> CertificateSigningRequest {
         let profile = Profile::client("system:node:n1", "system:nodes");
         let mut csr = csr("kube-apiserver-client-kubelet", "u", &profile, usages);
         csr.status.conditions = vec![Condition {
@@ -188,25 +188,25 @@ mod tests {
 
     #[test]
     fn approved_requests_are_signed_once() {
-        let mut csr = approved(&["digital signature", "client auth"]);
-        let Some(Command::Sign(terms)) = plan(&csr, YEAR, now()) else {
+        let mut csr = approved_csr(&["digital signature", "client auth"]);
+        let Some(Command::Sign(policy)) = plan(&csr, YEAR, now()) else {
             panic!("it is signed")
         };
-        assert_eq!(terms.usages, [Usage::DigitalSignature, Usage::ClientAuth]);
-        assert_eq!(terms.not_before.to_string(), "2029-12-31T23:55:00Z");
-        assert_eq!(terms.not_after.to_string(), "2030-12-31T23:55:00Z");
+        assert_eq!(policy.usages, [Usage::DigitalSignature, Usage::ClientAuth]);
+        assert_eq!(policy.not_before.to_string(), "2029-12-31T23:55:00Z");
+        assert_eq!(policy.not_after.to_string(), "2030-12-31T23:55:00Z");
         csr.status.certificate = "x".into();
         assert_eq!(plan(&csr, YEAR, now()), None);
         csr.status = Default::default();
         assert_eq!(plan(&csr, YEAR, now()), None, "it is not approved");
-        let mut foreign = approved(&["client auth"]);
+        let mut foreign = approved_csr(&["client auth"]);
         foreign.spec.signer_name = "example.com/own".into();
         assert_eq!(plan(&foreign, YEAR, now()), None);
     }
 
     #[test]
     fn requests_that_break_the_rules_of_their_signer_fail() {
-        let mut csr = approved(&["server auth"]);
+        let mut csr = approved_csr(&["server auth"]);
         let Some(Command::Fail(why)) = plan(&csr, YEAR, now()) else {
             panic!("it is refused")
         };
@@ -226,23 +226,26 @@ mod tests {
         assert_eq!(requested_duration(Some(1), YEAR), minutes(10));
         assert_eq!(requested_duration(Some(i64::MAX), YEAR), YEAR);
         assert_eq!(requested_duration(Some(3600), minutes(1)), minutes(1));
-        let shown = |life| {
+        let seconds_before_and_after_now = |life| {
             let (before, after) = validity(life, now());
             (
                 now().duration_since(before).as_secs(),
                 after.duration_since(now()).as_secs(),
             )
         };
-        assert_eq!(shown(minutes(60)), (300, 3600));
-        assert_eq!(shown(minutes(600)), (300, 595 * 60));
-        assert_eq!(shown(Duration::from_secs(20)), (10, 20));
+        assert_eq!(seconds_before_and_after_now(minutes(60)), (300, 3600));
+        assert_eq!(seconds_before_and_after_now(minutes(600)), (300, 595 * 60));
+        assert_eq!(
+            seconds_before_and_after_now(Duration::from_secs(20)),
+            (10, 20)
+        );
     }
 
     #[tokio::test]
     async fn certificates_are_signed_by_the_cluster_ca() {
         let (api, tasks) = (FakeApi::default(), kontiki_base::Tasks::default());
         let ca = Arc::new(Ca::create("kubernetes").expect("a CA"));
-        let csr = approved(&["digital signature", "client auth"]);
+        let csr = approved_csr(&["digital signature", "client auth"]);
         let r = known::certificatesigningrequests();
         api.put(
             r,

@@ -104,7 +104,10 @@ pub(crate) struct WatchedVersions(Mutex<HashMap<(&'static str, &'static str), &'
 impl WatchedVersions {
     /// Returns the resource to watch from now on; `None` if the watched version is still served. `served` begins with the preferred
     /// version.
-    pub(crate) fn change(&self, served: &[&'static Resource]) -> Option<&'static Resource> {
+    pub(crate) fn switch_if_not_served(
+        &self,
+        served: &[&'static Resource],
+    ) -> Option<&'static Resource> {
         let preferred = *served.first()?;
         let mut watched = self.0.lock();
         let name = (preferred.group, preferred.plural);
@@ -118,12 +121,12 @@ impl WatchedVersions {
 }
 
 /// The informer for all definitions.
-pub(crate) fn definitions(context: &ControllerContext) -> Informer<CustomResourceDefinition> {
-    context.informer(resource())
+pub(crate) fn crd_informer(context: &ControllerContext) -> Informer<CustomResourceDefinition> {
+    context.informer(crd_resource())
 }
 
 /// The resource `customresourcedefinitions`.
-pub(crate) fn resource() -> &'static Resource {
+pub(crate) fn crd_resource() -> &'static Resource {
     let group = "apiextensions.k8s.io";
     let resource = catalogue::by_name(group, "v1", "customresourcedefinitions");
     resource.expect("the resource is in the catalogue")

@@ -21,15 +21,15 @@ use tokio::time::Instant;
 
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::{
-    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileIntervals,
-    RevisionHistory, add_pod_indexers, enqueue_controllers_of, orphan_pods, pod_from_template,
+    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileThrottle,
+    RevisionHistory, add_pod_indexers, enqueue_owners_on_change, orphan_pods, pod_from_template,
     pods_controlled_by, slow_start_batch,
 };
 use crate::views::{DaemonSet, NodeView, Pod};
 use crate::writes::{is_namespace_terminating, patch_if_unchanged};
 
 use backoff::FailedPodBackoffs;
-use placement::{assign_to_node, with_tolerations};
+use placement::{assign_to_node, with_daemon_tolerations};
 use plan::REVISION_HASH;
 pub use plan::{DaemonSetPlan, ObservedDaemonSet, plan};
 
@@ -50,7 +50,7 @@ struct DaemonSetController {
     recorder: EventRecorder,
     pod_control: PodControl,
     expectations: DeletionExpectations,
-    intervals: ReconcileIntervals<Key>,
+    throttle: ReconcileThrottle<Key>,
     context: ControllerContext,
     backoffs: Mutex<FailedPodBackoffs>,
 }
@@ -69,7 +69,7 @@ pub fn start(context: &ControllerContext) {
     let queue: WorkQueue<Key> = WorkQueue::default();
     let q = queue.clone();
     sets.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
-    enqueue_controllers_of(&pods, &queue, daemonsets(), &sets, DaemonSet::selector);
+    enqueue_owners_on_change(&pods, &queue, daemonsets(), &sets, DaemonSet::selector);
     let (q, s) = (queue.clone(), sets.clone());
     nodes.add_event_handler(move |e| {
         if let Event::Updated { old, new } = e
@@ -98,7 +98,7 @@ pub fn start(context: &ControllerContext) {
         client,
         recorder,
         expectations,
-        intervals: ReconcileIntervals::default(),
+        throttle: ReconcileThrottle::default(),
         context: context.clone(),
         backoffs: Mutex::default(),
     };
@@ -118,7 +118,7 @@ impl Reconciler<Key> for DaemonSetController {
             self.nodes.wait_for_sync(),
             self.history.wait_for_sync()
         );
-        if let Some(delay) = self.intervals.remaining(key) {
+        if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
         }
         let Some(set) = self.sets.get(&key.0, &key.1) else {
@@ -134,11 +134,11 @@ impl Reconciler<Key> for DaemonSetController {
         if set.metadata.is_deleting() {
             return Ok(Action::AwaitChange);
         }
-        let mut revisions = self.history.claim(owner, &set.selector()).await?;
+        let mut revisions = self.history.claim_revisions(owner, &set.selector()).await?;
         let mut collision_count = set.status.collision_count.unwrap_or(0);
         let current = self
             .history
-            .sync(owner, set.template(), &mut revisions, &mut collision_count)
+            .ensure_revision(owner, set.template(), &mut revisions, &mut collision_count)
             .await?;
         let hash = current.metadata.labels.get(REVISION_HASH);
         let hash = hash.cloned().unwrap_or_default();
@@ -147,9 +147,9 @@ impl Reconciler<Key> for DaemonSetController {
             let observed = ObservedDaemonSet {
                 nodes: &self.nodes.list(),
                 pods: &pods,
-                expected_deletions: &self.expectations.pending(),
-                hash: &hash,
-                backoff: &|node| {
+                expected_deletions: &self.expectations.pending_uids(),
+                template_hash: &hash,
+                remaining_backoff: &|node| {
                     self.backoffs
                         .lock()
                         .remaining(&set.metadata.uid, node, Instant::now())
@@ -171,7 +171,7 @@ impl Reconciler<Key> for DaemonSetController {
         }
         // If the plan reached `BURST_REPLICAS`, more pods remain, so the next reconciliation follows at once instead of after an interval.
         if plan.create.len().max(plan.delete.len()) < BURST_REPLICAS {
-            self.intervals.begin(key, self.nodes.len());
+            self.throttle.start_interval(key, self.nodes.len());
         }
         let hashes: BTreeSet<&String> = pods
             .iter()
@@ -231,7 +231,7 @@ impl DaemonSetController {
         plan: &DaemonSetPlan,
     ) -> Result<(), CallError> {
         let owner = Owner::new(daemonsets(), &set.metadata);
-        let mut pod = pod_from_template(owner, with_tolerations(set.template()));
+        let mut pod = pod_from_template(owner, with_daemon_tolerations(set.template()));
         let labels = object::map_mut(&mut pod, &["metadata", "labels"]);
         labels.insert(REVISION_HASH.into(), hash.into());
         if let Some(generation) = set.metadata.annotations.get(TEMPLATE_GENERATION) {

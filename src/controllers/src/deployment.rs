@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::{
-    ControllerRefManager, Owner, add_pod_indexers, enqueue_controllers_of, pods_controlled_by,
+    ControllerRefManager, Owner, add_pod_indexers, enqueue_owners_on_change, pods_controlled_by,
 };
 use crate::views::{Deployment, Pod, ReplicaSet};
 use crate::writes::{is_namespace_terminating, patch_if_unchanged};
@@ -52,7 +52,7 @@ pub fn start(context: &ControllerContext) {
     let q = queue.clone();
     deployments.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let r = known::deployments();
-    enqueue_controllers_of(&sets, &queue, r, &deployments, Deployment::selector);
+    enqueue_owners_on_change(&sets, &queue, r, &deployments, Deployment::selector);
     // With the strategy `Recreate`, new pods are created when the last old pod has terminated.
     let (q, s) = (queue.clone(), sets.clone());
     pods.add_event_handler(move |e| {
@@ -149,7 +149,10 @@ impl DeploymentController {
                 hash,
                 replicas,
                 annotations,
-            } => self.create(deployment, &hash, replicas, &annotations).await,
+            } => {
+                self.create_replica_set(deployment, &hash, replicas, &annotations)
+                    .await
+            }
             Command::Scale {
                 set,
                 replicas,
@@ -171,7 +174,8 @@ impl DeploymentController {
             }
             Command::DeleteReplicaSet(set) => {
                 let m = &set.metadata;
-                let options = DeleteOptions::for_uid(&m.uid).at_revision(&m.resource_version);
+                let options =
+                    DeleteOptions::for_uid(&m.uid).with_resource_version(&m.resource_version);
                 let r = known::replicasets();
                 match self.client.delete(r, &m.namespace, &m.name, &options).await {
                     Err(e) if !e.is_not_found() => Err(e),
@@ -189,7 +193,7 @@ impl DeploymentController {
         }
     }
 
-    async fn create(
+    async fn create_replica_set(
         &self,
         deployment: &mut Deployment,
         hash: &str,

@@ -17,7 +17,7 @@ use serde_json::json;
 use crate::context::{ControllerContext, Key, key_of};
 use crate::taint_eviction::{self, Eviction};
 use crate::views::Pod;
-use crate::writes::delete_if_unchanged;
+use crate::writes::delete_if_same_uid;
 
 const WORKERS: usize = 4;
 /// The index of ResourceSlices and ResourceClaims by driver and pool.
@@ -36,7 +36,7 @@ fn pool_key(driver: &str, pool: &str) -> String {
     format!("{driver}/{pool}")
 }
 
-fn add_consumers(queue: &WorkQueue<Key>, claim: &ResourceClaim) {
+fn enqueue_consumers(queue: &WorkQueue<Key>, claim: &ResourceClaim) {
     for consumer in claim.status.reserved_for.iter().filter(|c| c.is_pod()) {
         queue.add((claim.metadata.namespace.clone(), consumer.name.clone()));
     }
@@ -53,7 +53,7 @@ pub fn start(context: &ControllerContext) {
     });
     claims.add_indexer(BY_POOL, |claim| {
         let mut pools: Vec<String> = claim
-            .devices()
+            .allocated_devices()
             .iter()
             .map(|d| pool_key(&d.driver, &d.pool))
             .collect();
@@ -67,12 +67,12 @@ pub fn start(context: &ControllerContext) {
         let mut taints = spec.devices.iter().flat_map(|d| &d.taints);
         if taints.any(|t| t.effect == NO_EXECUTE) {
             for claim in c.by_index(BY_POOL, &pool_key(&spec.driver, &spec.pool.name)) {
-                add_consumers(&q, &claim);
+                enqueue_consumers(&q, &claim);
             }
         }
     });
     let q = queue.clone();
-    claims.add_event_handler(move |e| add_consumers(&q, e.object()));
+    claims.add_event_handler(move |e| enqueue_consumers(&q, e.object()));
     let q = queue.clone();
     pods.add_event_handler(move |e| {
         let pod = e.object();
@@ -139,7 +139,7 @@ impl Reconciler<Key> for DeviceTaintEvictionController {
             .filter_map(|name| self.claims.get(&key.0, name))
             .collect();
         let mut delays = Vec::new();
-        for device in claims.iter().flat_map(|c| c.devices()) {
+        for device in claims.iter().flat_map(|c| c.allocated_devices()) {
             let slices = self
                 .slices
                 .by_index(BY_POOL, &pool_key(&device.driver, &device.pool));
@@ -182,7 +182,7 @@ impl DeviceTaintEvictionController {
             .await
         {
             Err(e) if !e.is_not_found() => Err(e),
-            _ => delete_if_unchanged(&self.client, known::pods(), m).await,
+            _ => delete_if_same_uid(&self.client, known::pods(), m).await,
         }
     }
 }

@@ -17,7 +17,7 @@ use kontiki_reconcile::{
 use serde::Deserialize;
 
 use crate::context::{ControllerContext, Key, key_of};
-use crate::controller_utils::ReconcileIntervals;
+use crate::controller_utils::ReconcileThrottle;
 use crate::custom_resources::{self, CustomResourceDefinition};
 use crate::horizontalpodautoscaler::scale_target::{self, Scale};
 use crate::views::{Pod, PodDisruptionBudget};
@@ -34,7 +34,7 @@ struct DisruptionController {
     definitions: Informer<CustomResourceDefinition>,
     client: Client,
     recorder: EventRecorder,
-    intervals: ReconcileIntervals<Key>,
+    throttle: ReconcileThrottle<Key>,
     context: ControllerContext,
 }
 
@@ -90,10 +90,10 @@ pub fn start(context: &ControllerContext) {
         resource,
         budgets,
         pods,
-        definitions: custom_resources::definitions(context),
+        definitions: custom_resources::crd_informer(context),
         client: context.client("disruption-controller"),
         recorder: context.recorder("controllermanager"),
-        intervals: ReconcileIntervals::default(),
+        throttle: ReconcileThrottle::default(),
         context: context.clone(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
@@ -111,7 +111,7 @@ impl Reconciler<Key> for DisruptionController {
             self.pods.wait_for_sync(),
             self.definitions.wait_for_sync()
         );
-        if let Some(delay) = self.intervals.remaining(key) {
+        if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
         }
         let Some(budget) = self.budgets.get(&key.0, &key.1) else {
@@ -119,9 +119,9 @@ impl Reconciler<Key> for DisruptionController {
         };
         let selector = budget.selector();
         let mut pods = self.pods.in_namespace(&key.0);
-        self.intervals.begin(key, pods.len());
+        self.throttle.start_interval(key, pods.len());
         pods.retain(|p| selector.matches(&p.metadata.labels));
-        let expected = if plan::needs_scale(&budget) {
+        let expected = if plan::needs_controller_scale(&budget) {
             self.expected_pods(&budget, &pods).await?
         } else {
             Ok(i32::try_from(pods.len()).unwrap_or(i32::MAX))
@@ -175,7 +175,10 @@ impl DisruptionController {
             if by_owner.contains_key(&owner.uid) {
                 continue;
             }
-            match self.scale_of(&pod.metadata.namespace, owner).await? {
+            match self
+                .controller_and_scale(&pod.metadata.namespace, owner)
+                .await?
+            {
                 Some(scale) => drop(by_owner.insert(owner.uid.clone(), scale)),
                 None => {
                     let reason = format!("found no controllers for pod {:?}", pod.metadata.name);
@@ -196,7 +199,7 @@ impl DisruptionController {
     }
 
     /// The object that scales the pods of this owner: for a ReplicaSet of a Deployment, that is the Deployment.
-    async fn scale_of(
+    async fn controller_and_scale(
         &self,
         namespace: &str,
         owner: &OwnerReference,
@@ -224,7 +227,8 @@ impl DisruptionController {
         namespace: &str,
         owner: &OwnerReference,
     ) -> Result<Option<ControllerAndScale>, CallError> {
-        let Ok(r) = scale_target::resource(&self.definitions, &owner.api_version, &owner.kind)
+        let Ok(r) =
+            scale_target::resolve_resource(&self.definitions, &owner.api_version, &owner.kind)
         else {
             return Ok(None);
         };

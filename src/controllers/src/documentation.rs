@@ -184,7 +184,10 @@ async fn watched_by(controller: &str) -> String {
     let dyn_api: Arc<dyn Api> = api.clone();
     let informers = SharedInformerFactory::new(dyn_api.clone(), tasks.clone());
     Controllers::start_informers(&config, &informers, &dyn_api).expect("a known controller");
-    informers.catch_up().await.expect("the API answers");
+    informers
+        .wait_for_latest_revision()
+        .await
+        .expect("the API answers");
     tasks.stop().await;
     let listed = api.listed.lock();
     if listed.len() > RESOURCES_SHOWN_MAX {

@@ -10,13 +10,13 @@ use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQue
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
-use crate::controller_utils::ReconcileIntervals;
+use crate::controller_utils::ReconcileThrottle;
 use crate::endpoint_utils::{
     enqueue_services_of_pods, has_managed_endpoints, selects, should_pod_be_in_endpoints,
 };
 use crate::endpointslice::plan::group_endpoints_by_ports;
 use crate::views::{Endpoint, EndpointPort, Endpoints, Pod, Service};
-use crate::writes::{delete_if_unchanged, is_namespace_terminating, patch_if_unchanged};
+use crate::writes::{delete_if_same_uid, is_namespace_terminating, patch_if_unchanged};
 
 const WORKERS: usize = 5;
 /// The maximum number of addresses in an Endpoints object (upstream's `maxCapacity`). Further addresses are dropped, and an annotation
@@ -32,7 +32,7 @@ struct EndpointsController {
     pods: Informer<Pod>,
     endpoints: Informer<Endpoints>,
     client: Client,
-    intervals: ReconcileIntervals<Key>,
+    throttle: ReconcileThrottle<Key>,
 }
 
 /// Starts the controller.
@@ -51,7 +51,7 @@ pub fn start(context: &ControllerContext) {
         pods,
         endpoints,
         client: context.client(MANAGER),
-        intervals: ReconcileIntervals::default(),
+        throttle: ReconcileThrottle::default(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
@@ -119,7 +119,7 @@ impl Reconciler<Key> for EndpointsController {
             self.pods.wait_for_sync(),
             self.endpoints.wait_for_sync()
         );
-        if let Some(delay) = self.intervals.remaining(key) {
+        if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
         }
         let current = self.endpoints.get(&key.0, &key.1);
@@ -130,7 +130,7 @@ impl Reconciler<Key> for EndpointsController {
                 manager.is_some_and(|m| m == MANAGER)
             };
             if let Some(e) = current.filter(|e| is_managed(e)) {
-                delete_if_unchanged(&self.client, r, &e.metadata).await?;
+                delete_if_same_uid(&self.client, r, &e.metadata).await?;
             }
             return Ok(Action::AwaitChange);
         };
@@ -138,7 +138,7 @@ impl Reconciler<Key> for EndpointsController {
             return Ok(Action::AwaitChange);
         }
         let mut pods = self.pods.in_namespace(&key.0);
-        self.intervals.begin(key, pods.len());
+        self.throttle.start_interval(key, pods.len());
         pods.retain(|p| selects(&service, p) && should_pod_be_in_endpoints(p));
         let (subsets, truncated) = subsets(&service, &pods);
         let mut labels = service.metadata.labels.clone();

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
-use crate::controller_utils::{Owner, ReconcileIntervals};
+use crate::controller_utils::{Owner, ReconcileThrottle};
 use crate::endpoint_utils::{
     enqueue_services_of_pods, enqueue_services_selecting, has_managed_endpoints, selects,
     should_pod_be_in_endpoints,
@@ -24,7 +24,7 @@ use crate::managed_endpointslices::ManagedEndpointSlices;
 use crate::views::{NodeView, Pod, Service};
 use crate::writes::is_namespace_terminating;
 
-use plan::{Command, MANAGER, labels, zone};
+use plan::{Command, MANAGER, node_zone, slice_labels};
 use topology::HintResults;
 
 const WORKERS: usize = 5;
@@ -37,7 +37,7 @@ struct EndpointSliceController {
     nodes: Informer<NodeView>,
     slices: ManagedEndpointSlices,
     recorder: EventRecorder,
-    intervals: ReconcileIntervals<Key>,
+    throttle: ReconcileThrottle<Key>,
     /// For each Service with topology aware routing, whether its address families got zone hints, as last reported in events.
     hint_results: Mutex<HashMap<Key, HintResults>>,
 }
@@ -59,7 +59,7 @@ pub fn start(context: &ControllerContext) {
     let (q, p, s) = (queue.clone(), pods.clone(), services.clone());
     nodes.add_event_handler(move |e| {
         if let Event::Updated { old, new } = e
-            && zone(old) != zone(new)
+            && node_zone(old) != node_zone(new)
         {
             for pod in p.list().iter().filter(|p| p.node_name == new.metadata.name) {
                 enqueue_services_selecting(&q, &s, pod);
@@ -73,7 +73,7 @@ pub fn start(context: &ControllerContext) {
         nodes,
         slices,
         recorder: context.recorder("endpoint-slice-controller"),
-        intervals: ReconcileIntervals::default(),
+        throttle: ReconcileThrottle::default(),
         hint_results: Mutex::default(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
@@ -91,9 +91,9 @@ fn enqueue_topology_aware_services(
     let (queue, services) = (queue.clone(), services.clone());
     nodes.add_event_handler(move |event| {
         if let Event::Updated { old, new } = event
-            && topology::is_counted(old) == topology::is_counted(new)
+            && topology::counts_for_zone_share(old) == topology::counts_for_zone_share(new)
             && old.status.allocatable == new.status.allocatable
-            && zone(old) == zone(new)
+            && node_zone(old) == node_zone(new)
         {
             return;
         }
@@ -116,7 +116,7 @@ impl Reconciler<Key> for EndpointSliceController {
             self.nodes.wait_for_sync(),
             self.slices.wait_for_sync()
         );
-        if let Some(delay) = self.intervals.remaining(key) {
+        if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
         }
         let service = self.services.get(&key.0, &key.1);
@@ -127,9 +127,9 @@ impl Reconciler<Key> for EndpointSliceController {
             return Ok(Action::AwaitChange);
         };
         let mut pods = self.pods.in_namespace(&key.0);
-        self.intervals.begin(key, pods.len());
+        self.throttle.start_interval(key, pods.len());
         pods.retain(|p| selects(&service, p) && should_pod_be_in_endpoints(p));
-        let zone_of = |node: &str| self.nodes.get("", node).as_deref().and_then(zone);
+        let zone_of = |node: &str| self.nodes.get("", node).as_deref().and_then(node_zone);
         let slices = self.slices.for_service(key);
         let mut desired = plan::desired_endpoints(&service, &pods, &zone_of);
         let hint_results = topology::is_enabled(&service)
@@ -201,14 +201,14 @@ impl EndpointSliceController {
                     "apiVersion": r.api_version(), "kind": r.kind,
                     "metadata": {
                         "generateName": format!("{}-", m.name), "namespace": m.namespace,
-                        "labels": labels(service), "ownerReferences": [owner.controller_ref()],
+                        "labels": slice_labels(service), "ownerReferences": [owner.controller_ref()],
                     },
                     "addressType": address_type, "ports": ports, "endpoints": endpoints,
                 });
                 self.slices.create(&m.namespace, &slice).await
             }
             Command::Update { slice, endpoints } => {
-                let mut labels = json!(labels(service));
+                let mut labels = json!(slice_labels(service));
                 for key in slice.metadata.labels.keys() {
                     // A merge patch removes a label with null.
                     if labels.get(key).is_none() {

@@ -89,19 +89,19 @@ impl Reconciler<Key> for EndpointSliceMirroringController {
 impl EndpointSliceMirroringController {
     fn record_skipped_addresses(&self, endpoints: &Endpoints, mirrored: &MirrorResult) {
         let object_ref = || ObjectRef::new(known::endpoints(), &endpoints.metadata);
-        if mirrored.invalid > 0 {
+        if mirrored.invalid_addresses > 0 {
             let text = format!(
                 "Skipped {} invalid IP addresses when mirroring to EndpointSlices",
-                mirrored.invalid
+                mirrored.invalid_addresses
             );
             self.recorder
                 .warning(object_ref(), "InvalidIPAddress", text);
         }
-        if mirrored.skipped > 0 {
+        if mirrored.skipped_addresses > 0 {
             let text = format!(
                 "A max of {} addresses can be mirrored to EndpointSlices per Endpoints subset. {} addresses were skipped",
                 plan::SUBSET_ADDRESSES_MAX,
-                mirrored.skipped
+                mirrored.skipped_addresses
             );
             self.recorder
                 .warning(object_ref(), "TooManyAddressesToMirror", text);
@@ -112,14 +112,14 @@ impl EndpointSliceMirroringController {
         match command {
             Command::Delete(slice) => self.slices.delete(&slice).await,
             Command::Create(new) => {
-                let mut slice = plan::object(endpoints, &new);
+                let mut slice = plan::slice_object(endpoints, &new);
                 slice["metadata"]["generateName"] = format!("{}-", endpoints.metadata.name).into();
                 self.slices
                     .create(&endpoints.metadata.namespace, &slice)
                     .await
             }
             Command::Update(old, new) => {
-                let mut slice = plan::object(endpoints, &new);
+                let mut slice = plan::slice_object(endpoints, &new);
                 let metadata = slice["metadata"]
                     .as_object_mut()
                     .expect("a new slice has metadata");

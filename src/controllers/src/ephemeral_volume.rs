@@ -34,7 +34,7 @@ pub fn start(context: &ControllerContext) {
     // The volumes of a pod do not change.
     pods.add_event_handler(move |e| {
         if let Event::Added(pod) = e
-            && has_ephemeral_volume(pod)
+            && may_have_ephemeral_volume(pod)
         {
             q.add(key_of(&pod.metadata));
         }
@@ -58,17 +58,17 @@ pub fn start(context: &ControllerContext) {
 }
 
 /// Whether a pod may have an ephemeral volume: the names of such claims begin with the name of the pod.
-fn has_ephemeral_volume(pod: &Pod) -> bool {
+fn may_have_ephemeral_volume(pod: &Pod) -> bool {
     let m = &pod.metadata;
     let has_pod_prefix = |claim: &String| {
         let rest = claim.strip_prefix(&m.name);
         rest.is_some_and(|rest| rest.starts_with('-'))
     };
-    !m.is_deleting() && pod.claims.iter().any(has_pod_prefix)
+    !m.is_deleting() && pod.pvc_names.iter().any(has_pod_prefix)
 }
 
 /// The claim of a volume of a pod, as upstream's controller creates it.
-fn claim(pod: &Pod, name: &str, template: &Value) -> Value {
+fn new_claim(pod: &Pod, name: &str, template: &Value) -> Value {
     let m = &pod.metadata;
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
@@ -96,7 +96,7 @@ impl Reconciler<Key> for EphemeralVolumeController {
         let Some(pod) = self.pods.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);
         };
-        if !has_ephemeral_volume(&pod) {
+        if !may_have_ephemeral_volume(&pod) {
             return Ok(Action::AwaitChange);
         }
         // The informer does not keep the templates, which few pods have.
@@ -133,7 +133,7 @@ impl Reconciler<Key> for EphemeralVolumeController {
                 }
                 continue;
             }
-            let new = claim(&pod, &name, template);
+            let new = new_claim(&pod, &name, template);
             let created = self
                 .client
                 .create(known::persistentvolumeclaims(), &key.0, &new);

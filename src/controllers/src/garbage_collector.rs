@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join_all;
 use kontiki_api::{ObjectMeta, OwnerReference, Resource};
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_reconcile::{
     Action, CallError, Client, DeleteOptions, Event, EventRecorder, Informer, ObjectRef, PatchKind,
     Reconciler, WorkQueue, run,
@@ -21,21 +21,21 @@ use serde_json::{Value, json};
 use crate::context::ControllerContext;
 use crate::custom_resources::{self, WatchedVersions};
 use crate::monitored_resources::{
-    OwnershipMetadata, is_monitored, metadata_informer, monitored_resources, optional,
+    OwnershipMetadata, is_monitored, metadata_informer, monitored_resources, optional_selection,
 };
 use crate::views::Meta;
 use crate::writes::precondition;
 
-pub use graph::{Command, FOREGROUND, ORPHAN, ObjectNode, OwnerGraph};
+pub use graph::{Command, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectNode, OwnerGraph};
 
 /// The default of upstream's `--concurrent-gc-syncs`. Each worker waits for the store most of the time.
 const WORKERS: usize = 20;
 /// How often the resources of extension API servers are discovered.
-const EXTENSIONS_INTERVAL: Duration = Duration::from_secs(30);
+const EXTENSION_DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum number of consecutive plans for one object. Each plan may need to look up further owners.
 const PLANS_MAX: usize = 4;
 /// The maximum number of dependents of one owner that are orphaned concurrently.
-const ORPHANINGS_MAX: usize = 64;
+const CONCURRENT_ORPHANS_MAX: usize = 64;
 
 struct GarbageCollector {
     graph: Arc<Mutex<OwnerGraph>>,
@@ -65,19 +65,19 @@ pub fn start(context: &ControllerContext) {
         context.clone(),
     );
     let watched = WatchedVersions::default();
-    custom_resources::definitions(context).add_event_handler(move |e| {
+    custom_resources::crd_informer(context).add_event_handler(move |e| {
         if matches!(e, Event::Deleted(_)) {
             return;
         }
         let served = e.object().resources();
         // The informer stays when the definition is deleted, and is empty then.
-        if let Some(r) = watched.change(&served) {
+        if let Some(r) = watched.switch_if_not_served(&served) {
             let informer = monitor(&cx, r, &g, &q);
             let mut monitored = monitored.lock();
             monitored.retain(|(other, _)| (other.group, other.plural) != (r.group, r.plural));
             monitored.push((r, informer));
         }
-        let affected = g.lock().set_versions(&served);
+        let affected = g.lock().set_served_versions(&served);
         affected.into_iter().for_each(|uid| q.add(uid));
     });
     monitor_extensions(context, &graph, &queue);
@@ -110,20 +110,20 @@ fn monitor_extensions(
                 discovered.entry((r.group, r.plural)).or_default().push(r);
             }
             for (name, served) in &discovered {
-                if let Some(r) = watched.change(served) {
+                if let Some(r) = watched.switch_if_not_served(served) {
                     let informer = Informer::default();
-                    observe(&informer, r, &graph, &queue);
-                    informer.run(&context.tasks, &context.api, r, optional());
+                    feed_graph(&informer, r, &graph, &queue);
+                    informer.run(&context.tasks, &context.api, r, optional_selection());
                 }
                 if previous.get(name) != Some(served) {
-                    let affected = graph.lock().set_versions(served);
+                    let affected = graph.lock().set_served_versions(served);
                     affected.into_iter().for_each(|uid| queue.add(uid));
                 }
             }
             previous = discovered;
             tokio::select! {
                 () = context.tasks.token().cancelled() => return,
-                () = tokio::time::sleep(EXTENSIONS_INTERVAL) => {}
+                () = tokio::time::sleep(EXTENSION_DISCOVERY_INTERVAL) => {}
             }
         }
     });
@@ -137,11 +137,11 @@ fn monitor(
     queue: &WorkQueue<String>,
 ) -> Informer<OwnershipMetadata> {
     let informer = metadata_informer(context, resource);
-    observe(&informer, resource, graph, queue);
+    feed_graph(&informer, resource, graph, queue);
     informer
 }
 
-fn observe(
+fn feed_graph(
     informer: &Informer<OwnershipMetadata>,
     resource: &'static Resource,
     graph: &Arc<Mutex<OwnerGraph>>,
@@ -158,14 +158,14 @@ fn observe(
         }
         affected.extend(match e {
             Event::Deleted(v) => graph.remove(&v.metadata.uid),
-            e => graph.set(node(resource, &e.object().metadata)),
+            e => graph.upsert(object_node(resource, &e.object().metadata)),
         });
         drop(graph);
         affected.into_iter().for_each(|uid| q.add(uid));
     });
 }
 
-fn node(resource: &'static Resource, meta: &ObjectMeta) -> ObjectNode {
+fn object_node(resource: &'static Resource, meta: &ObjectMeta) -> ObjectNode {
     ObjectNode {
         resource,
         namespace: meta.namespace.clone(),
@@ -203,7 +203,7 @@ impl Reconciler<String> for GarbageCollector {
             match command {
                 Command::LookUpOwners(owners) => {
                     for owner in owners {
-                        let uids = if self.exists(&node, &owner).await? {
+                        let uids = if self.owner_exists(&node, &owner).await? {
                             &mut existing
                         } else {
                             &mut absent
@@ -214,7 +214,7 @@ impl Reconciler<String> for GarbageCollector {
                 // Both commands apply to the dependents that exist now. A dependent that is missing from the graph would later be deleted,
                 // because its owner no longer exists.
                 Command::OrphanDependents(_) | Command::RemoveFinalizer(_) if !is_graph_current => {
-                    let revision = self.client.api().progress().await?;
+                    let revision = self.client.api().request_watch_progress().await?;
                     for informer in self.informers() {
                         informer.wait_for_revision(revision).await;
                     }
@@ -261,7 +261,11 @@ impl GarbageCollector {
         }
     }
 
-    async fn exists(&self, node: &ObjectNode, owner: &OwnerReference) -> Result<bool, CallError> {
+    async fn owner_exists(
+        &self,
+        node: &ObjectNode,
+        owner: &OwnerReference,
+    ) -> Result<bool, CallError> {
         let Some(r) = self.graph.lock().resource_of(owner) else {
             return Ok(true);
         };
@@ -289,11 +293,11 @@ impl GarbageCollector {
                 Ok(())
             }
             Command::OrphanDependents(uids) => {
-                for batch in uids.chunks(ORPHANINGS_MAX) {
+                for batch in uids.chunks(CONCURRENT_ORPHANS_MAX) {
                     let results = join_all(batch.iter().map(|uid| self.orphan(uid, node))).await;
                     results.into_iter().collect::<Result<(), _>>()?;
                 }
-                self.remove_finalizer(node, ORPHAN).await
+                self.remove_finalizer(node, ORPHAN_FINALIZER).await
             }
             Command::RemoveFinalizer(f) => self.remove_finalizer(node, f).await,
         }
@@ -318,7 +322,7 @@ impl GarbageCollector {
         );
         let options = DeleteOptions {
             propagation_policy: Some(policy),
-            ..DeleteOptions::for_uid(&node.uid).at_revision(&node.resource_version)
+            ..DeleteOptions::for_uid(&node.uid).with_resource_version(&node.resource_version)
         };
         let deleted = self
             .client
@@ -343,7 +347,8 @@ impl GarbageCollector {
         if owners.len() == m.owner_references.len() {
             return Ok(());
         }
-        self.patch(node, &m, "ownerReferences", json!(owners)).await
+        self.patch_metadata(node, &m, "ownerReferences", json!(owners))
+            .await
     }
 
     async fn remove_finalizer(&self, node: &ObjectNode, finalizer: &str) -> Result<(), CallError> {
@@ -354,7 +359,8 @@ impl GarbageCollector {
         if finalizers.len() == m.finalizers.len() {
             return Ok(());
         }
-        self.patch(node, &m, "finalizers", json!(finalizers)).await
+        self.patch_metadata(node, &m, "finalizers", json!(finalizers))
+            .await
     }
 
     /// Reads the current metadata of an object from the API; `None` if the object no longer exists.
@@ -369,7 +375,7 @@ impl GarbageCollector {
         }
     }
 
-    async fn patch(
+    async fn patch_metadata(
         &self,
         node: &ObjectNode,
         meta: &ObjectMeta,
@@ -389,7 +395,7 @@ impl GarbageCollector {
                 resource = node.resource.plural,
                 name = node.name,
                 field,
-                error = chain(e),
+                error = error_chain(e),
                 "failed to patch the metadata of an object"
             );
         }

@@ -17,7 +17,7 @@ use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::labels::Selector;
 use kontiki_api::object::text;
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_reconcile::{
     Action, CallError, Client, Event, EventRecorder, Informer, ListParams, ObjectRef, Reconciler,
     WorkQueue, run,
@@ -40,7 +40,7 @@ const WORKERS: usize = 5;
 const SYNC_PERIOD: Duration = Duration::from_secs(15);
 
 /// The controller's in-memory state for the scale target of one autoscaler.
-struct Target {
+struct TargetState {
     /// Selects the target's pods.
     selector: Selector,
     history: History,
@@ -53,7 +53,7 @@ struct HorizontalController {
     client: Client,
     recorder: EventRecorder,
     context: ControllerContext,
-    targets: Mutex<HashMap<Key, Target>>,
+    targets: Mutex<HashMap<Key, TargetState>>,
 }
 
 /// Starts the controller.
@@ -72,7 +72,7 @@ pub fn start(context: &ControllerContext) {
     let controller = HorizontalController {
         resource,
         hpas,
-        definitions: custom_resources::definitions(context),
+        definitions: custom_resources::crd_informer(context),
         client: context.client("horizontal-pod-autoscaler"),
         recorder: context.recorder("horizontal-pod-autoscaler"),
         context: context.clone(),
@@ -93,7 +93,7 @@ impl Reconciler<Key> for HorizontalController {
             self.targets.lock().remove(key);
             return Ok(Action::AwaitChange);
         };
-        if self.begin(key) {
+        if self.register_if_new(key) {
             // The built-in metrics API scrapes the kubelets only while clients request metrics. This request starts the scraping, so that a
             // result exists when the autoscaler is first evaluated, one period later.
             let reader = MetricsReader {
@@ -101,12 +101,12 @@ impl Reconciler<Key> for HorizontalController {
                 namespace: &key.0,
                 selector: "",
             };
-            _ = reader.pods().await;
+            _ = reader.fetch_resource_metrics().await;
         } else if let Err(e) = self.autoscale(key, &hpa).await {
             let object_ref = ObjectRef::new(self.resource, &hpa.metadata);
             let why = e.to_string();
             self.recorder.warning(object_ref, "FailedUpdateStatus", why);
-            let error = chain(&e);
+            let error = error_chain(&e);
             tracing::debug!(?key, error, "failed to update the status of an autoscaler");
         }
         Ok(Action::RequeueAfter(SYNC_PERIOD))
@@ -115,12 +115,12 @@ impl Reconciler<Key> for HorizontalController {
 
 impl HorizontalController {
     /// Registers an autoscaler. Returns false if it is registered already.
-    fn begin(&self, key: &Key) -> bool {
+    fn register_if_new(&self, key: &Key) -> bool {
         let mut targets = self.targets.lock();
         if targets.contains_key(key) {
             return false;
         }
-        let target = Target {
+        let target = TargetState {
             selector: Selector::nothing(),
             history: History::default(),
         };
@@ -130,14 +130,20 @@ impl HorizontalController {
 
     async fn autoscale(&self, key: &Key, hpa: &HorizontalPodAutoscaler) -> Result<(), CallError> {
         let plan = ScalingPlan::new(hpa, self.context.clock.now());
-        let scale = match self.scale_of(hpa).await {
+        let scale = match self.read_target_scale(hpa).await {
             Ok(scale) => scale,
-            Err(why) => return self.write(hpa, &plan.record_get_scale_failure(&why)).await,
+            Err(why) => {
+                return self
+                    .write_events_and_status(hpa, &plan.record_get_scale_failure(&why))
+                    .await;
+            }
         };
         let replicas = scale.replicas();
-        let measured = match plan::basis(hpa, replicas.spec) {
+        let measured = match plan::scaling_basis(hpa, replicas.spec) {
             ScalingBasis::Metrics => self.measure(key, hpa, scale.selector()).await,
-            ScalingBasis::Disabled | ScalingBasis::Bounds(..) => Ok(TargetMeasurements::default()),
+            ScalingBasis::Disabled | ScalingBasis::OutOfBounds(..) => {
+                Ok(TargetMeasurements::default())
+            }
         };
         let mut history = self.take_history(key);
         let mut plan = plan.decide(hpa, replicas, measured, &mut history);
@@ -149,8 +155,8 @@ impl HorizontalController {
                 Ok(()) => {
                     let text = format!("New size: {size}; reason: {reason}");
                     self.recorder.normal(object_ref, "SuccessfulRescale", text);
-                    plan.scaled();
-                    history.scaled(replicas.spec, size, self.context.clock.now());
+                    plan.record_rescale_success();
+                    history.record_scale_event(replicas.spec, size, self.context.clock.now());
                 }
                 Err(e) => {
                     let text = format!("New size: {size}; reason: {reason}; error: {e}");
@@ -163,7 +169,7 @@ impl HorizontalController {
         if let Some(target) = self.targets.lock().get_mut(key) {
             target.history = history;
         }
-        self.write(hpa, &plan).await
+        self.write_events_and_status(hpa, &plan).await
     }
 
     /// Removes and returns the history of an autoscaler. Only one worker at a time evaluates an autoscaler.
@@ -175,10 +181,10 @@ impl HorizontalController {
             .unwrap_or_default()
     }
 
-    async fn scale_of(&self, hpa: &HorizontalPodAutoscaler) -> Result<Scale, String> {
+    async fn read_target_scale(&self, hpa: &HorizontalPodAutoscaler) -> Result<Scale, String> {
         let target = &hpa.spec.scale_target_ref;
         let resource =
-            scale_target::resource(&self.definitions, &target.api_version, &target.kind)?;
+            scale_target::resolve_resource(&self.definitions, &target.api_version, &target.kind)?;
         let namespace = &hpa.metadata.namespace;
         let scale = Scale::read(&self.client, resource, namespace, &target.name).await;
         scale.map_err(|e| e.to_string())
@@ -210,27 +216,27 @@ impl HorizontalController {
                 return Ok(TargetMeasurements { pods, metrics });
             }
         };
-        plan::check_single_autoscaler(selector, &self.autoscalers_of(&key.0, &pods))?;
+        plan::check_single_autoscaler(selector, &self.autoscalers_selecting_pods(&key.0, &pods))?;
         let reader = MetricsReader {
             api: self.client.api(),
             namespace: &key.0,
             selector,
         };
-        let usage = if hpa.spec.metrics.iter().any(is_of_resource) {
-            reader.pods().await
+        let usage = if hpa.spec.metrics.iter().any(is_resource_metric) {
+            reader.fetch_resource_metrics().await
         } else {
             Ok(Value::Null)
         };
         let mut metrics = Vec::new();
         for metric in &hpa.spec.metrics {
-            let described_resource = self.described(metric);
+            let described_resource = self.described_object_resource(metric);
             metrics.push(reader.measure(metric, &usage, described_resource).await);
         }
         Ok(TargetMeasurements { pods, metrics })
     }
 
     /// The autoscalers in a namespace whose targets select one of these pods.
-    fn autoscalers_of(&self, namespace: &str, pods: &[MeasuredPod]) -> Vec<Key> {
+    fn autoscalers_selecting_pods(&self, namespace: &str, pods: &[MeasuredPod]) -> Vec<Key> {
         let targets = self.targets.lock();
         let targets = targets.iter().filter(|((ns, _), target)| {
             let selects = |p: &MeasuredPod| target.selector.matches(&p.metadata.labels);
@@ -242,9 +248,9 @@ impl HorizontalController {
     }
 
     /// The resource of a metric's `describedObject`.
-    fn described(&self, metric: &Value) -> Result<String, String> {
+    fn described_object_resource(&self, metric: &Value) -> Result<String, String> {
         let described_field = |key| text(metric, &["object", "describedObject", key]);
-        let resource = scale_target::resource(
+        let resource = scale_target::resolve_resource(
             &self.definitions,
             described_field("apiVersion"),
             described_field("kind"),
@@ -257,7 +263,7 @@ impl HorizontalController {
     }
 
     /// Records the events and the status of a plan.
-    async fn write(
+    async fn write_events_and_status(
         &self,
         hpa: &HorizontalPodAutoscaler,
         plan: &ScalingPlan,
@@ -266,7 +272,7 @@ impl HorizontalController {
             let object_ref = ObjectRef::new(self.resource, &hpa.metadata);
             self.recorder.warning(object_ref, reason, message.as_str());
         }
-        let Some(patch) = plan.patch(hpa) else {
+        let Some(patch) = plan.status_patch(hpa) else {
             return Ok(());
         };
         patch_if_unchanged(
@@ -282,6 +288,6 @@ impl HorizontalController {
     }
 }
 
-fn is_of_resource(metric: &Value) -> bool {
+fn is_resource_metric(metric: &Value) -> bool {
     matches!(text(metric, &["type"]), "Resource" | "ContainerResource")
 }

@@ -14,12 +14,12 @@ use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
 use crate::views::Service;
-use crate::writes::delete_if_unchanged;
+use crate::writes::delete_if_same_uid;
 
 const WORKERS: usize = 4;
 /// The label of the IPAddresses that belong to this controller, and its value.
 const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
-const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
+const IP_FAMILY_LABEL: &str = "ipaddress.kubernetes.io/ip-family";
 /// The index of Services by cluster IP.
 const BY_ADDRESS: &str = "clusterIP";
 
@@ -115,7 +115,7 @@ pub fn plan(ip: &str, service: Option<&Service>, object: Option<&IpAddress>) -> 
         let family = if ip.contains(':') { "IPv6" } else { "IPv4" };
         return Some(Command::Create(json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "IPAddress",
-            "metadata": {"name": ip, "labels": {FAMILY: family, MANAGED_BY.0: MANAGED_BY.1}},
+            "metadata": {"name": ip, "labels": {IP_FAMILY_LABEL: family, MANAGED_BY.0: MANAGED_BY.1}},
             "spec": {"parentRef": parent},
         })));
     };
@@ -157,7 +157,7 @@ impl Reconciler<String> for IpAddressController {
             }
             Some(Command::Delete) => {
                 let object = object.expect("a deletion is planned only for an existing IPAddress");
-                delete_if_unchanged(&self.client, self.resource, &object.metadata).await?;
+                delete_if_same_uid(&self.client, self.resource, &object.metadata).await?;
             }
         }
         Ok(Action::AwaitChange)

@@ -21,8 +21,8 @@ use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::{
-    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileIntervals,
-    add_pod_indexers, enqueue_controllers_of, orphan_pods, pod_from_template, pods_controlled_by,
+    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileThrottle,
+    add_pod_indexers, enqueue_owners_on_change, orphan_pods, pod_from_template, pods_controlled_by,
     slow_start_batch,
 };
 use crate::views::job::{
@@ -45,7 +45,7 @@ struct JobController {
     recorder: EventRecorder,
     pod_control: PodControl,
     expectations: DeletionExpectations,
-    intervals: ReconcileIntervals<Key>,
+    throttle: ReconcileThrottle<Key>,
     context: ControllerContext,
 }
 
@@ -59,7 +59,7 @@ pub fn start(context: &ControllerContext) {
     let queue: WorkQueue<Key> = WorkQueue::default();
     let q = queue.clone();
     jobs.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
-    enqueue_controllers_of(&pods, &queue, known::jobs(), &jobs, Job::selector);
+    enqueue_owners_on_change(&pods, &queue, known::jobs(), &jobs, Job::selector);
     let recorder = context.recorder(NAME);
     let expectations = DeletionExpectations::new(&pods);
     let controller = JobController {
@@ -74,7 +74,7 @@ pub fn start(context: &ControllerContext) {
         client,
         recorder,
         expectations,
-        intervals: ReconcileIntervals::default(),
+        throttle: ReconcileThrottle::default(),
         context: context.clone(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
@@ -88,26 +88,26 @@ impl Reconciler<Key> for JobController {
 
     async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
         tokio::join!(self.jobs.wait_for_sync(), self.pods.wait_for_sync());
-        if let Some(delay) = self.intervals.remaining(key) {
+        if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
         }
         let Some(job) = self.jobs.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);
         };
-        if job.is_managed_externally() || job.finished().is_some() {
+        if job.is_managed_externally() || job.finished_condition().is_some() {
             return Ok(Action::AwaitChange);
         }
         let pod_count = self.claim_pods(&job).await?;
         // The outcome is written before pods are deleted, because deleted pods count as failed and could change the outcome.
-        let job = if self.decide(&job, |_, outcome| outcome.is_some()) {
-            self.count_pods(job).await?
+        let job = if self.with_pods_and_outcome(&job, |_, outcome| outcome.is_some()) {
+            self.count_pods_and_write_status(job).await?
         } else {
             Some(job)
         };
-        let Some(job) = job.filter(|j| j.finished().is_none()) else {
+        let Some(job) = job.filter(|j| j.finished_condition().is_none()) else {
             return Ok(Action::AwaitChange);
         };
-        let plan = self.decide(&job, |pods, outcome| {
+        let plan = self.with_pods_and_outcome(&job, |pods, outcome| {
             plan::plan_pods(pods, outcome, self.context.clock.now())
         });
         let reaches_burst_limit = plan
@@ -118,7 +118,7 @@ impl Reconciler<Key> for JobController {
             Some(command) => self.execute(&job, command).await,
             None => Ok(()),
         };
-        self.count_pods(job).await?;
+        self.count_pods_and_write_status(job).await?;
         let namespace_terminates = match result {
             Err(e) if !is_namespace_terminating(&e) => return Err(e),
             result => result.is_err(),
@@ -126,7 +126,7 @@ impl Reconciler<Key> for JobController {
         // If the command reached the limit of pods per reconciliation, more pods remain, so the next reconciliation follows at once instead
         // of after an interval.
         if !reaches_burst_limit || namespace_terminates {
-            self.intervals.begin(key, pod_count);
+            self.throttle.start_interval(key, pod_count);
         }
         Ok(plan
             .requeue_after
@@ -149,9 +149,13 @@ impl JobController {
     }
 
     /// Calls `decide` with the current pods of the Job and the outcome that follows from them.
-    fn decide<T>(&self, job: &Job, decide: impl Fn(&JobPods<'_>, Option<&Outcome>) -> T) -> T {
+    fn with_pods_and_outcome<T>(
+        &self,
+        job: &Job,
+        decide: impl Fn(&JobPods<'_>, Option<&Outcome>) -> T,
+    ) -> T {
         let pods = pods_controlled_by(&self.pods, &job.metadata.uid);
-        let deleted = self.expectations.pending();
+        let deleted = self.expectations.pending_uids();
         let pods = JobPods::new(job, &pods, &deleted);
         let outcome = plan::outcome(&pods, self.context.clock.now());
         decide(&pods, outcome.as_ref())
@@ -161,21 +165,21 @@ impl JobController {
         let owner = Owner::new(known::jobs(), &job.metadata);
         match command {
             Command::Create(new) => {
-                let template = template(job);
+                let template = pod_template(job);
                 slow_start_batch(new.len(), |i| {
                     let pod = new_pod(job, &template, &new[i]);
                     async move { self.pod_control.create(owner, &pod).await }
                 })
                 .await
             }
-            Command::Delete(pods) => {
+            Command::DeleteAsFailed(pods) => {
                 let deletions = pods.iter().map(|p| self.pod_control.delete(owner, p));
                 join_all(deletions).await.into_iter().collect()
             }
-            Command::Discard(pods) => {
+            Command::DeleteUncounted(pods) => {
                 let deletions = pods.iter().map(|p| async move {
                     // Without the tracking finalizer, the deleted pod is not counted as failed.
-                    remove_finalizer(&self.client, &self.pods, p).await?;
+                    remove_tracking_finalizer(&self.client, &self.pods, p).await?;
                     self.pod_control.delete(owner, p).await
                 });
                 join_all(deletions).await.into_iter().collect()
@@ -185,12 +189,16 @@ impl JobController {
 
     /// Counts pods that have terminated, removes their finalizers, and writes the status, until nothing changes any more. Returns the
     /// updated Job, if it still exists.
-    async fn count_pods(&self, mut job: Arc<Job>) -> Result<Option<Arc<Job>>, CallError> {
+    async fn count_pods_and_write_status(
+        &self,
+        mut job: Arc<Job>,
+    ) -> Result<Option<Arc<Job>>, CallError> {
         loop {
             let now = self.context.clock.now();
-            let tracking = self.decide(&job, |pods, outcome| plan::track(pods, outcome, now));
-            if tracking.status != job.status {
-                let patch = json!({ "status": tracking.status });
+            let update = self
+                .with_pods_and_outcome(&job, |pods, outcome| plan::plan_status(pods, outcome, now));
+            if update.status != job.status {
+                let patch = json!({ "status": update.status });
                 let resource = known::jobs();
                 let written =
                     patch_if_unchanged(&self.client, &self.jobs, resource, &*job, "status", patch);
@@ -202,23 +210,23 @@ impl JobController {
                 let Some(current) = current.filter(|j| j.metadata.uid == m.uid) else {
                     return Ok(None);
                 };
-                self.report(&current, &tracking);
+                self.record_status_events(&current, &update);
                 job = current;
             }
-            if tracking.counted.is_empty() || job.finished().is_some() {
+            if update.finalizers_to_remove.is_empty() || job.finished_condition().is_some() {
                 return Ok(Some(job));
             }
-            let pods = tracking.counted.iter();
-            let removals = pods.map(|p| remove_finalizer(&self.client, &self.pods, p));
+            let pods = update.finalizers_to_remove.iter();
+            let removals = pods.map(|p| remove_tracking_finalizer(&self.client, &self.pods, p));
             let results = join_all(removals).await;
             results.into_iter().collect::<Result<(), _>>()?;
         }
     }
 
     /// Records events for the changes in the status of a Job.
-    fn report(&self, job: &Job, tracking: &JobStatusUpdate) {
+    fn record_status_events(&self, job: &Job, update: &JobStatusUpdate) {
         let job_ref = || ObjectRef::new(known::jobs(), &job.metadata);
-        if tracking.suspension_changed {
+        if update.suspension_changed {
             if job.spec.suspend {
                 self.recorder
                     .normal(job_ref(), "Suspended", "Job suspended");
@@ -226,7 +234,7 @@ impl JobController {
                 self.recorder.normal(job_ref(), "Resumed", "Job resumed");
             }
         }
-        match job.finished() {
+        match job.finished_condition() {
             Some(c) if c.kind == "Complete" => {
                 let succeeded = job.status.succeeded;
                 if job
@@ -248,7 +256,7 @@ impl JobController {
 }
 
 /// Removes the finalizer of a pod that its Job has counted, or will not count.
-async fn remove_finalizer(
+async fn remove_tracking_finalizer(
     client: &Client,
     pods: &Informer<Pod>,
     pod: &Pod,
@@ -256,7 +264,8 @@ async fn remove_finalizer(
     // The kubelet may have written the status since the pod was observed.
     let m = &pod.metadata;
     let current = pods.get(&m.namespace, &m.name);
-    let Some(pod) = current.filter(|p| p.metadata.uid == m.uid && pods::is_tracked(p)) else {
+    let Some(pod) = current.filter(|p| p.metadata.uid == m.uid && pods::has_tracking_finalizer(p))
+    else {
         return Ok(());
     };
     let finalizers = pod.metadata.finalizers.iter();
@@ -268,7 +277,7 @@ async fn remove_finalizer(
 }
 
 /// The template of the pods of a Job.
-fn template(job: &Job) -> Value {
+fn pod_template(job: &Job) -> Value {
     let mut template = job.template();
     let metadata = map_mut(&mut template, &["metadata"]);
     let finalizers = metadata.entry("finalizers").or_insert_with(|| json!([]));

@@ -19,16 +19,16 @@ use kontiki_reconcile::{
 use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
-use crate::serviceaccount_token::{Account, TokenSecret, token_secrets};
-use crate::writes::{delete_if_unchanged, patch_if_unchanged};
+use crate::serviceaccount_token::{Account, TokenSecret, token_secret_informer};
+use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 
 const WORKERS: usize = 1;
 /// How often all Secrets are checked (upstream's `DefaultCleanerSyncInterval`).
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// How long a token is unused before it becomes invalid, and invalid before it is deleted (upstream's `cleanUpPeriod`).
-const UNUSED_MIN: Duration = Duration::from_secs(365 * 24 * 3600);
+const CLEAN_UP_PERIOD: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The `ConfigMap` with the date since which uses are recorded.
-const TRACKING: (&str, &str) = (
+const TRACKING_CONFIG_MAP: (&str, &str) = (
     "kube-system",
     "kube-apiserver-legacy-service-account-token-tracking",
 );
@@ -43,7 +43,7 @@ struct LegacyTokenCleaner {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let controller = LegacyTokenCleaner {
-        secrets: token_secrets(context),
+        secrets: token_secret_informer(context),
         accounts: context.informer::<Account>(known::serviceaccounts()),
         client: context.client("legacy-service-account-token-cleaner"),
         clock: context.clock.clone(),
@@ -66,24 +66,24 @@ fn is_date(text: &str) -> bool {
     text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok()
 }
 
-/// Decides on the action for a Secret; dates before `old_before` count as expired. The caller checks whether pods use the Secret.
-fn plan(secret: &TokenSecret, account: Option<&Account>, old_before: &str) -> Command {
+/// Decides on the action for a Secret; dates before `cutoff_date` count as expired. The caller checks whether pods use the Secret.
+fn plan(secret: &TokenSecret, account: Option<&Account>, cutoff_date: &str) -> Command {
     let m = &secret.metadata;
     let label = |name: &str| m.labels.get(name).map_or("", String::as_str);
     let created = m.creation_timestamp.as_deref().unwrap_or_default();
     let last_used = label(LEGACY_TOKEN_LAST_USED_LABEL);
     let is_unused = match last_used {
         "" => true,
-        date => is_date(date) && date < old_before,
+        date => is_date(date) && date < cutoff_date,
     };
-    let is_old = !created.is_empty() && created < old_before && is_unused;
-    let is_generated = account.is_some_and(|a| a.lists(&m.name));
+    let is_old = !created.is_empty() && created < cutoff_date && is_unused;
+    let is_generated = account.is_some_and(|a| a.lists_secret(&m.name));
     if !is_old || !is_generated || m.is_deleting() {
         return Command::Keep;
     }
     match label(LEGACY_TOKEN_INVALID_SINCE_LABEL) {
         date if !is_date(date) => Command::Invalidate,
-        date if date < old_before => Command::Delete,
+        date if date < cutoff_date => Command::Delete,
         _ => Command::Keep,
     }
 }
@@ -98,8 +98,8 @@ impl Reconciler<()> for LegacyTokenCleaner {
         tokio::join!(self.secrets.wait_for_sync(), self.accounts.wait_for_sync());
         let requeue = Ok(Action::RequeueAfter(INTERVAL));
         let now = self.clock.now();
-        let old_before = date_of(now - UNUSED_MIN);
-        let (namespace, name) = TRACKING;
+        let cutoff_date = date_of(now - CLEAN_UP_PERIOD);
+        let (namespace, name) = TRACKING_CONFIG_MAP;
         let tracking: Value = match self.client.get(known::configmaps(), namespace, name).await {
             Ok(map) => map,
             Err(e) if e.is_not_found() => return requeue,
@@ -107,14 +107,14 @@ impl Reconciler<()> for LegacyTokenCleaner {
         };
         // A token only counts as unused if uses have been recorded for the whole clean-up period.
         let since = object::text(&tracking, &["data", "since"]);
-        if !is_date(since) || since >= old_before.as_str() {
+        if !is_date(since) || since >= cutoff_date.as_str() {
             return requeue;
         }
         for secret in self.secrets.list() {
             let m = &secret.metadata;
-            let account = self.accounts.get(&m.namespace, secret.account());
+            let account = self.accounts.get(&m.namespace, secret.account_name());
             let account = account.filter(|a| secret.is_for(a));
-            let command = plan(&secret, account.as_deref(), &old_before);
+            let command = plan(&secret, account.as_deref(), &cutoff_date);
             if command == Command::Keep || self.is_in_use(&m.namespace, &m.name).await? {
                 continue;
             }
@@ -126,7 +126,7 @@ impl Reconciler<()> for LegacyTokenCleaner {
             );
             let r = known::secrets();
             if command == Command::Delete {
-                delete_if_unchanged(&self.client, r, m).await?;
+                delete_if_same_uid(&self.client, r, m).await?;
             } else {
                 let patch = json!({"metadata": {"labels": {LEGACY_TOKEN_INVALID_SINCE_LABEL: date_of(now)}}});
                 patch_if_unchanged(&self.client, &self.secrets, r, &*secret, "", patch).await?;

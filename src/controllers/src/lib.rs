@@ -60,10 +60,10 @@ pub mod taint_eviction;
 pub mod token_cleaner;
 pub mod ttl;
 pub mod ttl_after_finished;
-pub mod vacprotection;
 pub mod validatingadmissionpolicystatus;
 pub mod views;
 pub mod volume_protection;
+pub mod volumeattributesclass_protection;
 mod writes;
 
 use std::sync::Arc;
@@ -278,7 +278,7 @@ const CONTROLLERS: [(&str, StartController); 46] = [
         validatingadmissionpolicystatus::start(c);
     }),
     ("volumeattributesclass-protection-controller", |c, _, _| {
-        vacprotection::start(c);
+        volumeattributesclass_protection::start(c);
     }),
 ];
 

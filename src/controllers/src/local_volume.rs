@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
-use kontiki_api::local_volumes::{COPY_OF, CopyResult, NAME_PREFIX};
+use kontiki_api::local_volumes::{COPY_OF, CopyResult, VOLUME_NAME_PREFIX};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue, run,
 };
@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::context::ControllerContext;
 use crate::local_volume_requests::{
-    DirectoryRequests, DirectoryResults, directory_copy_request, node_of,
+    DirectoryRequests, DirectoryResults, directory_copy_request, local_volume_node,
 };
 use crate::views::{NodeView, PersistentVolume};
 use crate::writes::patch_if_unchanged;
@@ -36,14 +36,17 @@ struct LocalVolumeController {
 pub fn start(context: &ControllerContext) {
     let volumes = context.informer::<PersistentVolume>(known::persistentvolumes());
     volumes.add_indexer(BY_NODE, |v| {
-        node_of(v).map(str::to_owned).into_iter().collect()
+        local_volume_node(v)
+            .map(str::to_owned)
+            .into_iter()
+            .collect()
     });
     let nodes = context.informer::<NodeView>(known::nodes());
     // The keys are node names.
     let queue: WorkQueue<String> = WorkQueue::default();
     let q = queue.clone();
     volumes.add_event_handler(move |e| {
-        if let Some(node) = node_of(e.object()) {
+        if let Some(node) = local_volume_node(e.object()) {
             q.add(node.to_owned());
         }
     });
@@ -64,17 +67,17 @@ enum VolumeStep<'a> {
     /// Request a copy of this directory. The second field is the error of the last attempt.
     Copy(&'a str, Option<&'a str>),
     /// The volume has its data: remove the annotation `COPY_OF`, so that the volume can be bound.
-    Publish,
-    Discard,
+    MarkCopied,
+    RemoveDirectory,
     /// Remove the finalizer of the deleted volume.
-    Release,
+    RemoveFinalizer,
 }
 
 /// Plans the next step for a volume. `results` is `None` if the node has left the cluster, so that its directories are unreachable.
-fn plan<'a>(
-    volume: &'a PersistentVolume,
-    results: Option<&'a DirectoryResults>,
-) -> Option<VolumeStep<'a>> {
+fn plan<'reported>(
+    volume: &'reported PersistentVolume,
+    results: Option<&'reported DirectoryResults>,
+) -> Option<VolumeStep<'reported>> {
     let m = &volume.metadata;
     if m.is_deleting() {
         // Another finalizer means that the volume is still in use.
@@ -82,16 +85,17 @@ fn plan<'a>(
             return None;
         }
         let is_retained = volume.spec.persistent_volume_reclaim_policy == "Retain";
-        let is_done = is_retained || results.is_none_or(|a| a.discarded.contains(&m.name));
+        let is_done =
+            is_retained || results.is_none_or(|reported| reported.discarded.contains(&m.name));
         return Some(if is_done {
-            VolumeStep::Release
+            VolumeStep::RemoveFinalizer
         } else {
-            VolumeStep::Discard
+            VolumeStep::RemoveDirectory
         });
     }
     let source = m.annotations.get(COPY_OF)?;
-    Some(match results?.copied.get(&m.name) {
-        Some(CopyResult::Done) => VolumeStep::Publish,
+    Some(match results?.copy_results.get(&m.name) {
+        Some(CopyResult::Done) => VolumeStep::MarkCopied,
         Some(CopyResult::Failed(why)) => VolumeStep::Copy(source, Some(why)),
         None => VolumeStep::Copy(source, None),
     })
@@ -112,15 +116,15 @@ impl Reconciler<String> for LocalVolumeController {
             let directory = volume.metadata.name.clone();
             let metadata = match plan(&volume, results.as_ref()) {
                 None => continue,
-                Some(VolumeStep::Publish) => json!({"annotations": {COPY_OF: null}}),
-                Some(VolumeStep::Release) => json!({"finalizers": null}),
-                Some(VolumeStep::Discard) => {
+                Some(VolumeStep::MarkCopied) => json!({"annotations": {COPY_OF: null}}),
+                Some(VolumeStep::RemoveFinalizer) => json!({"finalizers": null}),
+                Some(VolumeStep::RemoveDirectory) => {
                     requests.discards.insert(directory);
                     continue;
                 }
                 Some(VolumeStep::Copy(source, failure)) => {
                     if let Some(why) = failure {
-                        self.report(&volume, why);
+                        self.record_copy_failure(&volume, why);
                     }
                     requests
                         .copies
@@ -133,7 +137,7 @@ impl Reconciler<String> for LocalVolumeController {
         }
         if let Some(node) = node {
             requests
-                .write(&self.client, &self.nodes, &node, NAME_PREFIX)
+                .patch_node(&self.client, &self.nodes, &node, VOLUME_NAME_PREFIX)
                 .await?;
         }
         Ok(Action::AwaitChange)
@@ -142,7 +146,7 @@ impl Reconciler<String> for LocalVolumeController {
 
 impl LocalVolumeController {
     /// Records an event for the claim of a volume whose data was not copied.
-    fn report(&self, volume: &PersistentVolume, why: &str) {
+    fn record_copy_failure(&self, volume: &PersistentVolume, why: &str) {
         let Some(claim) = volume.spec.claim_ref.clone() else {
             return;
         };
@@ -164,27 +168,27 @@ mod tests {
 
     #[test]
     fn the_directory_of_a_deleted_volume_is_removed_unless_it_is_retained_or_used() {
-        let answers = DirectoryResults::default();
-        for (policy, finalizers, answers, want) in [
+        let results = DirectoryResults::default();
+        for (policy, finalizers, results, want) in [
             (
                 "Delete",
                 &["own"][..],
-                Some(&answers),
-                Some(VolumeStep::Discard),
+                Some(&results),
+                Some(VolumeStep::RemoveDirectory),
             ),
-            ("Delete", &["own", "protection"], Some(&answers), None),
-            ("Delete", &["own"], None, Some(VolumeStep::Release)),
+            ("Delete", &["own", "protection"], Some(&results), None),
+            ("Delete", &["own"], None, Some(VolumeStep::RemoveFinalizer)),
             (
                 "Retain",
                 &["own"],
-                Some(&answers),
-                Some(VolumeStep::Release),
+                Some(&results),
+                Some(VolumeStep::RemoveFinalizer),
             ),
         ] {
             let volume = json!({"metadata": {"deletionTimestamp": "now", "finalizers": finalizers},
                 "spec": {"persistentVolumeReclaimPolicy": policy}});
             let volume = serde_json::from_value(volume).expect("a volume");
-            assert_eq!(plan(&volume, answers), want, "{policy} {finalizers:?}");
+            assert_eq!(plan(&volume, results), want, "{policy} {finalizers:?}");
         }
     }
 }

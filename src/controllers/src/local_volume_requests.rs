@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
     self, COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DISCARD_REQUESTS, DISCARD_RESULTS,
-    entries, names,
+    parse_entries, parse_names,
 };
 use kontiki_reconcile::{CallError, Client, Informer};
 use serde_json::json;
@@ -18,7 +18,7 @@ use crate::writes::patch_if_unchanged;
 /// limited in size.
 const REQUESTS_MAX: usize = 64;
 /// The annotation of a provisioned PersistentVolume with the name of its node, which can differ from the node's hostname label.
-pub(crate) const VOLUME_NODE: &str = "kontiki.dev/local-volume-node";
+pub(crate) const VOLUME_NODE_ANNOTATION: &str = "kontiki.dev/local-volume-node";
 
 /// The requests of one controller, by directory name.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub(crate) struct DirectoryRequests {
 
 impl DirectoryRequests {
     /// Replaces the node's requests for directories whose names have this prefix.
-    pub(crate) async fn write(
+    pub(crate) async fn patch_node(
         self,
         client: &Client,
         nodes: &Informer<NodeView>,
@@ -37,26 +37,27 @@ impl DirectoryRequests {
         prefix: &str,
     ) -> Result<(), CallError> {
         let annotations = &node.metadata.annotations;
-        let mut copies: BTreeMap<String, CopyRequest> = entries(annotations.get(COPY_REQUESTS));
+        let mut copies: BTreeMap<String, CopyRequest> =
+            parse_entries(annotations.get(COPY_REQUESTS));
         copies.retain(|name, _| !name.starts_with(prefix));
         copies.extend(self.copies.into_iter().take(REQUESTS_MAX));
         let others =
-            names(annotations.get(DISCARD_REQUESTS)).filter(|name| !name.starts_with(prefix));
+            parse_names(annotations.get(DISCARD_REQUESTS)).filter(|name| !name.starts_with(prefix));
         let requested = self.discards.iter().map(String::as_str).take(REQUESTS_MAX);
         let discards =
             Vec::from_iter(others.chain(requested).collect::<BTreeSet<&str>>()).join(",");
-        let wanted = BTreeMap::from([
-            (COPY_REQUESTS, local_volumes::annotation(&copies)),
+        let desired = BTreeMap::from([
+            (COPY_REQUESTS, local_volumes::encode_entries(&copies)),
             (
                 DISCARD_REQUESTS,
                 Some(discards).filter(|list| !list.is_empty()),
             ),
         ]);
-        if wanted
+        if desired
             .iter()
             .any(|(key, value)| annotations.get(*key) != value.as_ref())
         {
-            let patch = json!({"metadata": {"annotations": wanted}});
+            let patch = json!({"metadata": {"annotations": desired}});
             patch_if_unchanged(client, nodes, known::nodes(), node, "", patch).await?;
         }
         Ok(())
@@ -66,7 +67,7 @@ impl DirectoryRequests {
 /// The results that a kubelet has reported for the requests.
 #[derive(Debug, Default)]
 pub(crate) struct DirectoryResults {
-    pub(crate) copied: BTreeMap<String, CopyResult>,
+    pub(crate) copy_results: BTreeMap<String, CopyResult>,
     pub(crate) discarded: BTreeSet<String>,
 }
 
@@ -74,8 +75,8 @@ impl DirectoryResults {
     pub(crate) fn from_node(node: &NodeView) -> DirectoryResults {
         let annotations = &node.metadata.annotations;
         DirectoryResults {
-            copied: entries(annotations.get(COPY_RESULTS)),
-            discarded: names(annotations.get(DISCARD_RESULTS))
+            copy_results: parse_entries(annotations.get(COPY_RESULTS)),
+            discarded: parse_names(annotations.get(DISCARD_RESULTS))
                 .map(str::to_owned)
                 .collect(),
         }
@@ -96,13 +97,13 @@ pub(crate) fn directory_copy_request(
     }
 }
 
-/// The name of the node of a volume that Kontiki has provisioned. Without [`VOLUME_NODE`], it is the hostname in the node affinity.
-pub(crate) fn node_of(volume: &PersistentVolume) -> Option<&str> {
+/// The name of the node of a volume that Kontiki has provisioned. Without [`VOLUME_NODE_ANNOTATION`], it is the hostname in the node affinity.
+pub(crate) fn local_volume_node(volume: &PersistentVolume) -> Option<&str> {
     let m = &volume.metadata;
     if !m.finalizers.iter().any(|f| f == local_volumes::FINALIZER) {
         return None;
     }
-    if let Some(node) = m.annotations.get(VOLUME_NODE) {
+    if let Some(node) = m.annotations.get(VOLUME_NODE_ANNOTATION) {
         return Some(node);
     }
     let required = volume.spec.node_affinity.required.as_ref()?;

@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_api::local_volumes::{CLASS, PROVISIONER, SNAPSHOT_GROUP, SNAPSHOT_PREFIX};
+use kontiki_api::local_volumes::{CLASS_NAME, PROVISIONER, SNAPSHOT_GROUP, SNAPSHOT_PREFIX};
 use kontiki_api::{ObjectMeta, Quantity};
 use kontiki_base::Clock;
-use kontiki_reconcile::definitions::DefinitionBundle;
+use kontiki_reconcile::builtin_crds::DefinitionBundle;
 use kontiki_reconcile::{
     Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, Reconciler, Selection,
     WorkQueue, run,
@@ -28,7 +28,7 @@ use crate::views::{
     NodeView, PersistentVolume, PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotClass,
     VolumeSnapshotContent,
 };
-use crate::writes::{delete_if_unchanged, patch_if_unchanged};
+use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 use content::ContentStep;
 use snapshot::{SnapshotInput, SnapshotStep};
 
@@ -45,10 +45,10 @@ const BY_NODE: &str = "node";
 static DEFINITIONS: DefinitionBundle = DefinitionBundle {
     group: SNAPSHOT_GROUP,
     categories: &[],
-    approved: "https://github.com/kubernetes-csi/external-snapshotter",
+    api_approval_url: "https://github.com/kubernetes-csi/external-snapshotter",
     version_annotation: "controller-gen.kubebuilder.io/version",
     version: "v8.0.0+kontiki.1",
-    description: include_str!("local_volume_snapshot/definitions.txt"),
+    definition_source: include_str!("local_volume_snapshot/definitions.txt"),
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -82,7 +82,7 @@ struct SnapshotController {
 pub fn start(context: &ControllerContext) {
     let class = json!({
         "apiVersion": format!("{SNAPSHOT_GROUP}/v1"), "kind": "VolumeSnapshotClass",
-        "metadata": {"name": CLASS, "annotations": {IS_DEFAULT_CLASS: "true"}},
+        "metadata": {"name": CLASS_NAME, "annotations": {IS_DEFAULT_CLASS: "true"}},
         "driver": PROVISIONER, "deletionPolicy": "Delete",
     });
     let (api, tasks, select_all) = (&context.api, &context.tasks, Selection::default);
@@ -117,7 +117,7 @@ fn has_finalizer(meta: &ObjectMeta) -> bool {
 }
 
 /// The patch that adds the controller's finalizer.
-fn add_finalizer(meta: &ObjectMeta) -> Value {
+fn add_finalizer_patch(meta: &ObjectMeta) -> Value {
     let finalizers: Vec<&str> = meta
         .finalizers
         .iter()
@@ -128,7 +128,7 @@ fn add_finalizer(meta: &ObjectMeta) -> Value {
 }
 
 /// The patch that removes these finalizers.
-fn remove_finalizers(meta: &ObjectMeta, removed: &[&str]) -> Value {
+fn remove_finalizers_patch(meta: &ObjectMeta, removed: &[&str]) -> Value {
     let others = meta
         .finalizers
         .iter()
@@ -229,7 +229,7 @@ impl SnapshotController {
             .and_then(|c| caches.volumes.get("", &c.spec.volume_name));
         let content = caches.contents.get("", &snapshot.content_name());
         let restores_from_snapshot = |c: &Arc<PersistentVolumeClaim>| {
-            let source = c.copied_source().filter(|s| s.is_snapshot());
+            let source = c.source_to_copy().filter(|s| s.is_snapshot());
             c.status.phase == "Pending" && source.is_some_and(|s| s.name == m.name)
         };
         let input = SnapshotInput {
@@ -253,7 +253,7 @@ impl SnapshotController {
         let object_ref = || ObjectRef::new(snapshots, m);
         match snapshot::plan(&input) {
             None => {}
-            Some(SnapshotStep::Wait(reason, text)) => {
+            Some(SnapshotStep::RecordWaitingEvent(reason, text)) => {
                 self.recorder.normal(object_ref(), reason, text);
             }
             Some(SnapshotStep::Patch(patch)) => {
@@ -282,7 +282,7 @@ impl SnapshotController {
             Some(SnapshotStep::ProtectClaim(claim)) => {
                 let (r, patch) = (
                     known::persistentvolumeclaims(),
-                    add_finalizer(&claim.metadata),
+                    add_finalizer_patch(&claim.metadata),
                 );
                 patch_if_unchanged(client, &caches.claims, r, claim, "", patch).await?;
             }
@@ -298,7 +298,7 @@ impl SnapshotController {
                 patch_if_unchanged(client, &caches.contents, contents, content, "", patch).await?;
             }
             Some(SnapshotStep::DeleteContent(content)) => {
-                delete_if_unchanged(client, contents, &content.metadata).await?;
+                delete_if_same_uid(client, contents, &content.metadata).await?;
             }
         }
         Ok(())
@@ -326,7 +326,7 @@ impl SnapshotController {
             .iter()
             .any(is_pending)
         {
-            let patch = remove_finalizers(&claim.metadata, &[FINALIZER]);
+            let patch = remove_finalizers_patch(&claim.metadata, &[FINALIZER]);
             let r = known::persistentvolumeclaims();
             patch_if_unchanged(&self.client, &caches.claims, r, &*claim, "", patch).await?;
         }
@@ -360,7 +360,7 @@ impl SnapshotController {
                             .insert(target, directory_copy_request(&source, &caches.volumes));
                         continue;
                     }
-                    ContentStep::Discard(directory) => {
+                    ContentStep::RemoveDirectory(directory) => {
                         requests.discards.insert(directory);
                         continue;
                     }
@@ -380,7 +380,7 @@ impl SnapshotController {
         match node {
             Some(node) => {
                 requests
-                    .write(&self.client, &caches.nodes, &node, SNAPSHOT_PREFIX)
+                    .patch_node(&self.client, &caches.nodes, &node, SNAPSHOT_PREFIX)
                     .await
             }
             None => Ok(()),

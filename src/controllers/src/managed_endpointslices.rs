@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::context::{ControllerContext, Key};
 use crate::views::EndpointSlice;
-use crate::writes::{delete_if_unchanged, patch_if_unchanged};
+use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 
 /// The label that names the controller of a slice.
 pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
@@ -89,7 +89,7 @@ impl ManagedEndpointSlices {
     }
 
     pub(crate) async fn delete(&self, slice: &EndpointSlice) -> Result<(), CallError> {
-        delete_if_unchanged(&self.client, known::endpointslices(), &slice.metadata).await
+        delete_if_same_uid(&self.client, known::endpointslices(), &slice.metadata).await
     }
 }
 

@@ -47,13 +47,13 @@ pub(crate) fn metadata_informer(
     context: &ControllerContext,
     resource: &'static Resource,
 ) -> Informer<OwnershipMetadata> {
-    context.filtered_informer(resource, optional())
+    context.filtered_informer(resource, optional_selection())
 }
 
 /// Selects all objects of a resource, and tolerates that the server does not serve the resource.
-pub(crate) fn optional() -> Selection {
+pub(crate) fn optional_selection() -> Selection {
     Selection {
-        optional: true,
+        tolerate_unserved: true,
         ..Selection::default()
     }
 }

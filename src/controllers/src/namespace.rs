@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
-use crate::controller_utils::ReconcileIntervals;
+use crate::controller_utils::ReconcileThrottle;
 use crate::custom_resources::{self, CustomResourceDefinition};
 use crate::monitored_resources::builtin_resources_in_one_version;
 use crate::views::{Condition, Meta, Namespace, Pod};
@@ -41,7 +41,7 @@ struct NamespaceController {
     context: ControllerContext,
     /// The next delay for each namespace with remaining content.
     backoffs: Mutex<HashMap<String, Backoff>>,
-    intervals: ReconcileIntervals<String>,
+    throttle: ReconcileThrottle<String>,
 }
 
 /// Starts the controller.
@@ -67,11 +67,11 @@ pub fn start(context: &ControllerContext) {
     });
     let controller = NamespaceController {
         namespaces,
-        definitions: custom_resources::definitions(context),
+        definitions: custom_resources::crd_informer(context),
         client: context.client("namespace-controller"),
         context: context.clone(),
         backoffs: Mutex::default(),
-        intervals: ReconcileIntervals::default(),
+        throttle: ReconcileThrottle::default(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
@@ -86,13 +86,13 @@ fn namespaced_resources() -> impl Iterator<Item = &'static Resource> {
 #[derive(Debug, Default)]
 pub struct RemainingContent {
     /// The group versions of extension API servers whose discovery failed.
-    pub undiscovered: Vec<String>,
+    pub undiscovered_group_versions: Vec<String>,
     /// Resources that could not be listed or deleted, with the error.
     pub failures: Vec<String>,
     /// Numbers of objects by `RESOURCE.GROUP`, as in `jobs.batch`, or `pods.` for the core group.
-    pub counts: BTreeMap<String, usize>,
+    pub objects_by_resource: BTreeMap<String, usize>,
     /// Numbers of objects by finalizer.
-    pub finalizers: BTreeMap<String, usize>,
+    pub objects_by_finalizer: BTreeMap<String, usize>,
 }
 
 /// Upstream's message for group versions whose discovery failed.
@@ -108,26 +108,30 @@ fn discovery_failure(unknown: &[String]) -> String {
 }
 
 /// The conditions of a namespace that is being deleted, with upstream's texts.
-pub fn plan(old: &[Condition], remains: &RemainingContent, now: Timestamp) -> Vec<Condition> {
+pub fn deletion_conditions(
+    old: &[Condition],
+    remaining_content: &RemainingContent,
+    now: Timestamp,
+) -> Vec<Condition> {
     let list = |counts_by_name: &BTreeMap<String, usize>, verb: &str| {
         let parts = counts_by_name
             .iter()
             .map(|(name, n)| format!("{name} {verb} {n} resource instances"));
         parts.collect::<Vec<_>>().join(", ")
     };
-    let failed = !remains.failures.is_empty();
+    let failed = !remaining_content.failures.is_empty();
     let (resources, finalizers) = (
-        list(&remains.counts, "has"),
-        list(&remains.finalizers, "in"),
+        list(&remaining_content.objects_by_resource, "has"),
+        list(&remaining_content.objects_by_finalizer, "in"),
     );
     // Each row: type, whether the problem exists, reason without and with the problem, message with and without the problem.
     let rows = [
         (
             "NamespaceDeletionDiscoveryFailure",
-            !remains.undiscovered.is_empty(),
+            !remaining_content.undiscovered_group_versions.is_empty(),
             "ResourcesDiscovered",
             "DiscoveryFailed",
-            discovery_failure(&remains.undiscovered),
+            discovery_failure(&remaining_content.undiscovered_group_versions),
             "All resources successfully discovered",
         ),
         (
@@ -145,14 +149,14 @@ pub fn plan(old: &[Condition], remains: &RemainingContent, now: Timestamp) -> Ve
             "ContentDeletionFailed",
             format!(
                 "Failed to delete all resource types, {} remaining: {}",
-                remains.failures.len(),
-                remains.failures.join(", ")
+                remaining_content.failures.len(),
+                remaining_content.failures.join(", ")
             ),
             "All content successfully deleted, may be waiting on finalization",
         ),
         (
             "NamespaceContentRemaining",
-            !remains.counts.is_empty(),
+            !remaining_content.objects_by_resource.is_empty(),
             "ContentRemoved",
             "SomeResourcesRemain",
             format!("Some resources are remaining: {resources}"),
@@ -160,7 +164,7 @@ pub fn plan(old: &[Condition], remains: &RemainingContent, now: Timestamp) -> Ve
         ),
         (
             "NamespaceFinalizersRemaining",
-            !remains.finalizers.is_empty(),
+            !remaining_content.objects_by_finalizer.is_empty(),
             "ContentHasNoFinalizers",
             "SomeFinalizersRemain",
             format!("Some content in the namespace has finalizers remaining: {finalizers}"),
@@ -211,15 +215,20 @@ impl Reconciler<String> for NamespaceController {
         if !ns.spec.finalizers.iter().any(|f| f == FINALIZER) {
             return Ok(Action::AwaitChange);
         }
-        if let Some(delay) = self.intervals.remaining(key) {
+        if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
         }
         // Waits for the informer of CustomResourceDefinitions: objects of a custom resource that is not known yet would outlive the namespace.
-        let revision = self.client.api().progress().await?;
+        let revision = self.client.api().request_watch_progress().await?;
         self.definitions.wait_for_revision(revision).await;
-        let remains = self.delete_content(key).await;
-        self.intervals.begin(key, remains.counts.values().sum());
-        let conditions = plan(&ns.status.conditions, &remains, self.context.clock.now());
+        let remaining_content = self.delete_content(key).await;
+        self.throttle
+            .start_interval(key, remaining_content.objects_by_resource.values().sum());
+        let conditions = deletion_conditions(
+            &ns.status.conditions,
+            &remaining_content,
+            self.context.clock.now(),
+        );
         let mut metadata = ns.metadata.clone();
         if conditions != ns.status.conditions {
             let (informer, r) = (&self.namespaces, known::namespaces());
@@ -232,8 +241,9 @@ impl Reconciler<String> for NamespaceController {
             object::text(&written, &["metadata", "resourceVersion"])
                 .clone_into(&mut metadata.resource_version);
         }
-        let is_complete = remains.failures.is_empty() && remains.undiscovered.is_empty();
-        if !is_complete || !remains.counts.is_empty() {
+        let is_complete = remaining_content.failures.is_empty()
+            && remaining_content.undiscovered_group_versions.is_empty();
+        if !is_complete || !remaining_content.objects_by_resource.is_empty() {
             let mut backoffs = self.backoffs.lock();
             let new = || Backoff::new(RECHECK_DELAY_INITIAL, RECHECK_DELAY_MAX);
             let backoff = backoffs.entry(key.clone()).or_insert_with(new);
@@ -270,13 +280,13 @@ impl NamespaceController {
     /// volumes only after all pods are gone.
     async fn delete_content(&self, namespace: &str) -> RemainingContent {
         let extensions = self.client.api().extension_resources();
-        let mut remains = RemainingContent {
-            undiscovered: extensions.unknown,
+        let mut remaining_content = RemainingContent {
+            undiscovered_group_versions: extensions.undiscovered_group_versions,
             ..RemainingContent::default()
         };
-        self.delete_all(known::pods(), namespace, &mut remains)
+        self.delete_all(known::pods(), namespace, &mut remaining_content)
             .await;
-        if remains.counts.is_empty() {
+        if remaining_content.objects_by_resource.is_empty() {
             let definitions = self.definitions.list();
             let custom = definitions
                 .iter()
@@ -286,24 +296,24 @@ impl NamespaceController {
             let extensions = extensions.filter(|r| r.has_verb("delete") && r.has_verb("list"));
             let others = custom.chain(extensions).filter(|r| r.namespaced);
             for r in built_in.chain(others) {
-                self.delete_all(r, namespace, &mut remains).await;
+                self.delete_all(r, namespace, &mut remaining_content).await;
             }
         }
-        remains
+        remaining_content
     }
 
-    /// Deletes the objects of a resource, and adds the remaining objects to `remains`.
+    /// Deletes the objects of a resource, and adds the remaining objects to `remaining_content`.
     async fn delete_all(
         &self,
         r: &'static Resource,
         namespace: &str,
-        remains: &mut RemainingContent,
+        remaining_content: &mut RemainingContent,
     ) {
         let found = match self.list(r, namespace).await {
             Ok(found) if found.is_empty() => return,
             Ok(found) => found,
             Err(e) => {
-                return remains
+                return remaining_content
                     .failures
                     .push(format!("{}: {e}", r.group_resource()));
             }
@@ -314,22 +324,24 @@ impl NamespaceController {
             let results = join_all(deletions).await;
             let errors = results.into_iter().filter_map(Result::err);
             let failures = errors.map(|e| format!("{}: {e}", r.group_resource()));
-            remains.failures.extend(failures);
+            remaining_content.failures.extend(failures);
         }
         // Objects with finalizers and pods in their grace period still exist.
         let remaining = match self.list(r, namespace).await {
             Ok(remaining) if remaining.is_empty() => return,
             Ok(remaining) => remaining,
             Err(e) => {
-                return remains
+                return remaining_content
                     .failures
                     .push(format!("{}: {e}", r.group_resource()));
             }
         };
         let resource = format!("{}.{}", r.plural, r.group);
-        remains.counts.insert(resource, remaining.len());
+        remaining_content
+            .objects_by_resource
+            .insert(resource, remaining.len());
         for f in remaining.into_iter().flat_map(|m| m.finalizers) {
-            *remains.finalizers.entry(f).or_default() += 1;
+            *remaining_content.objects_by_finalizer.entry(f).or_default() += 1;
         }
     }
 
@@ -392,12 +404,12 @@ mod tests {
     #[test]
     fn conditions_show_the_remaining_content() {
         let now = Timestamp::from_second(100).expect("in range");
-        let remains = RemainingContent {
-            counts: [("pods.".into(), 2)].into(),
-            finalizers: [("x/y".into(), 1)].into(),
+        let remaining_content = RemainingContent {
+            objects_by_resource: [("pods.".into(), 2)].into(),
+            objects_by_finalizer: [("x/y".into(), 1)].into(),
             ..RemainingContent::default()
         };
-        let c = plan(&[], &remains, now);
+        let c = deletion_conditions(&[], &remaining_content, now);
         let message =
             |k: &str| conditions::find(&c, k).map(|c| (c.status.as_str(), c.message.as_str()));
         assert_eq!(
@@ -417,13 +429,17 @@ mod tests {
             message("NamespaceDeletionContentFailure").map(|c| c.0),
             Some("False")
         );
-        let later = plan(&c, &remains, Timestamp::from_second(200).expect("in range"));
+        let later = deletion_conditions(
+            &c,
+            &remaining_content,
+            Timestamp::from_second(200).expect("in range"),
+        );
         assert_eq!(later, c, "nothing changed");
         let unknown = RemainingContent {
-            undiscovered: vec!["a.b/v1".into()],
+            undiscovered_group_versions: vec!["a.b/v1".into()],
             ..RemainingContent::default()
         };
-        let unknown = plan(&c, &unknown, now);
+        let unknown = deletion_conditions(&c, &unknown, now);
         let failure = conditions::find(&unknown, "NamespaceDeletionDiscoveryFailure");
         let failure = failure.expect("it is there");
         assert_eq!(failure.reason, "DiscoveryFailed");
@@ -432,7 +448,7 @@ mod tests {
                 .message
                 .ends_with("stale GroupVersion discovery: a.b/v1")
         );
-        let empty = plan(&c, &RemainingContent::default(), now);
+        let empty = deletion_conditions(&c, &RemainingContent::default(), now);
         let order = |c: &[Condition]| c.iter().map(|c| c.kind.clone()).collect::<Vec<_>>();
         assert_eq!(order(&empty), order(&c), "conditions keep their places");
     }

@@ -24,7 +24,7 @@ use crate::writes::patch_if_unchanged;
 /// One worker, so that no range is allocated twice.
 const WORKERS: usize = 1;
 /// The maximum number of concurrent Node patches.
-const ALLOCATIONS_MAX: usize = 256;
+const CONCURRENT_PATCHES_MAX: usize = 256;
 /// When to try again if all ranges are allocated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -50,7 +50,7 @@ pub fn start(context: &ControllerContext, cluster_cidr: DualStack<IpNet>) {
     let queue: WorkQueue<()> = WorkQueue::default();
     let q = queue.clone();
     nodes.add_event_handler(move |e| {
-        if is_due(e, cluster_cidr) {
+        if needs_reconcile(e, cluster_cidr) {
             q.add(());
         }
     });
@@ -64,7 +64,7 @@ pub fn start(context: &ControllerContext, cluster_cidr: DualStack<IpNet>) {
 }
 
 /// Whether a node needs a range, or has released one. Further updates of a waiting node are ignored, because conflicts are retried.
-fn is_due(event: &Event<NodeView>, cluster_cidr: DualStack<IpNet>) -> bool {
+fn needs_reconcile(event: &Event<NodeView>, cluster_cidr: DualStack<IpNet>) -> bool {
     match event {
         Event::Added(node) => needs_range(node, cluster_cidr),
         Event::Updated { old, new } => old.metadata.uid != new.metadata.uid,
@@ -73,18 +73,24 @@ fn is_due(event: &Event<NodeView>, cluster_cidr: DualStack<IpNet>) -> bool {
 }
 
 fn needs_range(node: &NodeView, cluster_cidr: DualStack<IpNet>) -> bool {
-    missing(node, cluster_cidr).next().is_some() && !node.metadata.is_deleting()
+    cidrs_without_node_range(node, cluster_cidr)
+        .next()
+        .is_some()
+        && !node.metadata.is_deleting()
 }
 
 /// Reads a cluster CIDR. `None` if it is invalid, or too small for the range of a node.
 pub fn parse_cluster_cidr(cidr: &str) -> Option<DualStack<IpNet>> {
     let ranges = cidr.parse::<DualStack<IpNet>>().ok()?.map(|r| r.trunc());
-    let has_room = |r: IpNet| plan(r, node_mask(r.family()), &[]).is_some();
+    let has_room = |r: IpNet| first_free_range(r, node_mask(r.family()), &[]).is_some();
     ranges.into_iter().all(has_room).then_some(ranges)
 }
 
 /// The cluster CIDRs in which a node has no range yet.
-fn missing(node: &NodeView, cluster_cidr: DualStack<IpNet>) -> impl Iterator<Item = IpNet> {
+fn cidrs_without_node_range(
+    node: &NodeView,
+    cluster_cidr: DualStack<IpNet>,
+) -> impl Iterator<Item = IpNet> {
     cluster_cidr.into_iter().filter(|cluster| {
         let mut node_ranges = node.spec.pod_cidrs.iter().chain([&node.spec.pod_cidr]);
         !node_ranges.any(|range| cluster.family().parse::<IpNet>(range).is_some())
@@ -92,7 +98,7 @@ fn missing(node: &NodeView, cluster_cidr: DualStack<IpNet>) -> impl Iterator<Ite
 }
 
 /// The first free range with the prefix length `node_mask`. `None` if all ranges are allocated.
-pub fn plan(cluster: IpNet, node_mask: u8, allocated: &[IpNet]) -> Option<IpNet> {
+pub fn first_free_range(cluster: IpNet, node_mask: u8, allocated: &[IpNet]) -> Option<IpNet> {
     free_ranges(cluster, node_mask, allocated)?.next()
 }
 
@@ -104,8 +110,8 @@ fn free_ranges(
 ) -> Option<impl Iterator<Item = IpNet> + use<>> {
     let index_bits = u32::from(node_mask.checked_sub(cluster.prefix_len())?);
     let range_size = 1_u128.checked_shl(u32::from(cluster.max_prefix_len() - node_mask))?;
-    let base = ip::number(cluster.network());
-    let index_of = |a: IpAddr| (ip::number(a).max(base) - base) / range_size;
+    let base = ip::to_integer(cluster.network());
+    let index_of = |a: IpAddr| (ip::to_integer(a).max(base) - base) / range_size;
     let mut used = BTreeSet::new();
     let overlapping = |n: &&IpNet| n.contains(&cluster) || cluster.contains(*n);
     for n in allocated.iter().filter(overlapping) {
@@ -114,7 +120,7 @@ fn free_ranges(
     }
     let free = (0..1_u128 << index_bits).filter(move |i| !used.contains(i));
     Some(free.filter_map(move |i| {
-        let address = cluster.family().address(base + i * range_size);
+        let address = cluster.family().address_from_integer(base + i * range_size);
         IpNet::new(address, node_mask).ok()
     }))
 }
@@ -142,17 +148,17 @@ impl Reconciler<()> for NodeIpamController {
             let ranges = free_ranges(cluster, node_mask(cluster.family()), &allocated);
             free.insert(cluster, ranges.into_iter().flatten());
         }
-        let (mut served, mut unserved) = (Vec::new(), Vec::new());
+        let (mut allocations, mut nodes_without_range) = (Vec::new(), Vec::new());
         for node in waiting {
-            let ranges =
-                missing(node, self.cluster_cidr).map(|cluster| free.get_mut(&cluster)?.next());
+            let ranges = cidrs_without_node_range(node, self.cluster_cidr)
+                .map(|cluster| free.get_mut(&cluster)?.next());
             match ranges.collect::<Option<Vec<IpNet>>>() {
-                Some(ranges) => served.push((node, ranges)),
-                None => unserved.push(node),
+                Some(ranges) => allocations.push((node, ranges)),
+                None => nodes_without_range.push(node),
             }
         }
         let mut result = Ok(());
-        for nodes in served.chunks(ALLOCATIONS_MAX) {
+        for nodes in allocations.chunks(CONCURRENT_PATCHES_MAX) {
             let writes = nodes
                 .iter()
                 .map(|(node, ranges)| self.allocate(node, ranges));
@@ -160,10 +166,10 @@ impl Reconciler<()> for NodeIpamController {
             result = result.and(join_all(writes).await.into_iter().collect());
         }
         result?;
-        if unserved.is_empty() {
+        if nodes_without_range.is_empty() {
             return Ok(Action::AwaitChange);
         }
-        for node in &unserved {
+        for node in &nodes_without_range {
             let node_ref = ObjectRef::new(known::nodes(), &node.metadata);
             let text = format!(
                 "Node {} status is now: CIDRNotAvailable",
@@ -171,7 +177,7 @@ impl Reconciler<()> for NodeIpamController {
             );
             self.recorder.normal(node_ref, "CIDRNotAvailable", text);
         }
-        tracing::warn!(nodes = unserved.len(), cluster_cidr = %self.cluster_cidr, "the cluster CIDR has no free range for some nodes");
+        tracing::warn!(nodes = nodes_without_range.len(), cluster_cidr = %self.cluster_cidr, "the cluster CIDR has no free range for some nodes");
         Ok(Action::RequeueAfter(RETRY_INTERVAL))
     }
 }
@@ -201,22 +207,28 @@ mod tests {
     #[test]
     fn the_first_free_range_is_allocated() {
         let cluster = net("10.244.0.0/16");
-        assert_eq!(plan(cluster, 24, &[]), Some(net("10.244.0.0/24")));
         assert_eq!(
-            plan(cluster, 24, &[net("10.244.0.0/24"), net("10.244.2.0/24")]),
+            first_free_range(cluster, 24, &[]),
+            Some(net("10.244.0.0/24"))
+        );
+        assert_eq!(
+            first_free_range(cluster, 24, &[net("10.244.0.0/24"), net("10.244.2.0/24")]),
             Some(net("10.244.1.0/24"))
         );
         assert_eq!(
-            plan(cluster, 24, &[net("10.244.0.0/23"), net("192.168.0.0/24")]),
+            first_free_range(cluster, 24, &[net("10.244.0.0/23"), net("192.168.0.0/24")]),
             Some(net("10.244.2.0/24"))
         );
-        assert_eq!(plan(net("10.0.0.0/24"), 24, &[net("10.0.0.128/25")]), None);
         assert_eq!(
-            plan(net("fd00::/56"), 64, &[net("fd00::/64")]),
+            first_free_range(net("10.0.0.0/24"), 24, &[net("10.0.0.128/25")]),
+            None
+        );
+        assert_eq!(
+            first_free_range(net("fd00::/56"), 64, &[net("fd00::/64")]),
             Some(net("fd00:0:0:1::/64"))
         );
         assert_eq!(
-            plan(cluster, 8, &[]),
+            first_free_range(cluster, 8, &[]),
             None,
             "a range wider than the cluster's"
         );
@@ -243,7 +255,7 @@ mod tests {
         let missing = |ranges: &[&str]| {
             let node =
                 serde_json::from_value(json!({"spec": {"podCIDRs": ranges}})).expect("a Node");
-            missing(&node, both).collect::<Vec<_>>()
+            cidrs_without_node_range(&node, both).collect::<Vec<_>>()
         };
         assert_eq!(missing(&[]), [net("10.244.0.0/16"), net("fd00::/56")]);
         assert_eq!(missing(&["10.244.3.0/24"]), [net("fd00::/56")]);
@@ -257,7 +269,7 @@ mod tests {
             let cluster = net(&format!("10.0.0.0/{prefix}"));
             let mut allocated: Vec<IpNet> = Vec::new();
             for _ in 0..nodes {
-                match plan(cluster, 24, &allocated) {
+                match first_free_range(cluster, 24, &allocated) {
                     Some(n) => {
                         prop_assert!(cluster.contains(&n) && allocated.iter().all(|t| *t != n));
                         allocated.push(n);

@@ -27,7 +27,7 @@ use crate::writes::patch_if_unchanged;
 use plan::is_eviction_taint;
 use zones::Zones;
 
-pub use plan::{NODE_MONITOR_GRACE_PERIOD, conditions_without_heartbeat, taints};
+pub use plan::{NODE_MONITOR_GRACE_PERIOD, conditions_without_heartbeat, desired_taints};
 
 const WORKERS: usize = 4;
 /// How often a node that is not ready is checked (upstream's `nodeMonitorPeriod`).
@@ -72,7 +72,7 @@ impl NodeHealth {
     }
 
     /// The time until a node without a further heartbeat counts as lost.
-    fn grace_left(&self, node: &str) -> Duration {
+    fn remaining_grace_period(&self, node: &str) -> Duration {
         let since_heartbeat = self.heartbeats.get(node).map(Instant::elapsed);
         NODE_MONITOR_GRACE_PERIOD.saturating_sub(since_heartbeat.unwrap_or_default())
     }
@@ -113,7 +113,7 @@ pub fn start(context: &ControllerContext) {
     let (q, h, r) = (queue.clone(), health.clone(), recorder.clone());
     nodes.add_event_handler(move |e| {
         h.lock().observe_node(e);
-        report_membership(&r, e);
+        record_node_added_or_removed(&r, e);
         q.add(e.object().metadata.name.clone());
     });
     let h = health.clone();
@@ -131,7 +131,7 @@ pub fn start(context: &ControllerContext) {
 }
 
 /// Records that a node was added or deleted.
-fn report_membership(recorder: &EventRecorder, event: &Event<NodeView>) {
+fn record_node_added_or_removed(recorder: &EventRecorder, event: &Event<NodeView>) {
     let m = &event.object().metadata;
     let (reason, text) = match event {
         Event::Added(_) => (
@@ -164,7 +164,7 @@ impl Reconciler<String> for NodeLifecycleController {
             return Ok(Action::AwaitChange);
         };
         let now = self.context.clock.now();
-        let grace_left = self.health.lock().grace_left(key);
+        let grace_left = self.health.lock().remaining_grace_period(key);
         if grace_left.is_zero()
             && let Some(conditions) = conditions_without_heartbeat(&node, now)
         {
@@ -186,7 +186,7 @@ impl Reconciler<String> for NodeLifecycleController {
             node = updated;
         }
         let may_evict = self.health.lock().may_evict(&node);
-        if let Some(taints) = taints(&node, may_evict, now) {
+        if let Some(taints) = desired_taints(&node, may_evict, now) {
             let patch = json!({"spec": {"taints": taints}});
             self.patch_node(&node, "", patch).await?;
         }

@@ -134,7 +134,13 @@ impl Reconciler<Key> for VolumeBinder {
 }
 
 impl VolumeBinder {
-    fn event(&self, claim: &PersistentVolumeClaim, is_warning: bool, reason: &str, text: &str) {
+    fn record_claim_event(
+        &self,
+        claim: &PersistentVolumeClaim,
+        is_warning: bool,
+        reason: &str,
+        text: &str,
+    ) {
         let claim_ref = ObjectRef::new(known::persistentvolumeclaims(), &claim.metadata);
         if is_warning {
             self.recorder.warning(claim_ref, reason, text);
@@ -167,7 +173,7 @@ impl VolumeBinder {
                 .as_ref()
                 .and_then(|v| named_volume_refusal(v, claim));
             if let Some((reason, text)) = &refusal {
-                self.event(claim, WARNING, reason, text);
+                self.record_claim_event(claim, WARNING, reason, text);
             }
             named_volume.filter(|_| refusal.is_none())
         };
@@ -191,28 +197,33 @@ impl VolumeBinder {
                 }
                 let text =
                     "no persistent volumes available for this claim and no storage class is set";
-                self.event(claim, NORMAL, "FailedBinding", text);
+                self.record_claim_event(claim, NORMAL, "FailedBinding", text);
             }
             None => {
                 let text = format!("storageclass.storage.k8s.io {:?} not found", claim.class());
-                self.event(claim, WARNING, "ProvisioningFailed", &text);
+                self.record_claim_event(claim, WARNING, "ProvisioningFailed", &text);
             }
             Some(class) if class.provisioner == local_volumes::PROVISIONER => {
-                self.provision(claim, &class).await?;
+                self.provision_local_volume(claim, &class).await?;
             }
-            Some(_) if binds_late && claim.selected_node().is_none() => self.await_consumer(claim),
+            Some(_) if binds_late && claim.selected_node().is_none() => {
+                self.record_waiting_for_consumer(claim)
+            }
             Some(class) if class.provisioner == NO_PROVISIONER => {
                 let text = "no volume plugin matched name: kubernetes.io/no-provisioner";
-                self.event(claim, WARNING, "ProvisioningFailed", text);
+                self.record_claim_event(claim, WARNING, "ProvisioningFailed", text);
             }
-            Some(class) => self.await_provisioner(claim, &class.provisioner).await?,
+            Some(class) => {
+                self.request_external_provisioning(claim, &class.provisioner)
+                    .await?
+            }
         }
         Ok(())
     }
 
-    fn await_consumer(&self, claim: &PersistentVolumeClaim) {
+    fn record_waiting_for_consumer(&self, claim: &PersistentVolumeClaim) {
         let text = "waiting for first consumer to be created before binding";
-        self.event(claim, NORMAL, "WaitForFirstConsumer", text);
+        self.record_claim_event(claim, NORMAL, "WaitForFirstConsumer", text);
     }
 
     /// A bound claim stays bound to its volume. If the volume is lost, the claim's phase becomes `Lost`.
@@ -238,7 +249,7 @@ impl VolumeBinder {
         if claim.status.phase != "Lost" {
             self.set_claim_status(claim, &json!({"phase": "Lost"}))
                 .await?;
-            self.event(claim, WARNING, reason, text);
+            self.record_claim_event(claim, WARNING, reason, text);
         }
         Ok(())
     }

@@ -18,7 +18,7 @@ use crate::views::{PersistentVolume, PersistentVolumeClaim};
 use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 1;
-const PENDING: &str = "FileSystemResizePending";
+const RESIZE_PENDING_CONDITION: &str = "FileSystemResizePending";
 
 struct VolumeExpander {
     claims: Informer<PersistentVolumeClaim>,
@@ -29,8 +29,8 @@ struct VolumeExpander {
 }
 
 /// Whether a claim requests more than its volume has.
-fn has_grown(claim: &PersistentVolumeClaim) -> bool {
-    claim.status.phase == "Bound" && claim.request() > claim.capacity()
+fn needs_expansion(claim: &PersistentVolumeClaim) -> bool {
+    claim.status.phase == "Bound" && claim.requested_size() > claim.capacity()
 }
 
 /// Starts the controller.
@@ -39,7 +39,7 @@ pub fn start(context: &ControllerContext) {
     let queue: WorkQueue<Key> = WorkQueue::default();
     let q = queue.clone();
     claims.add_event_handler(move |e| {
-        if has_grown(e.object()) {
+        if needs_expansion(e.object()) {
             q.add(key_of(&e.object().metadata));
         }
     });
@@ -62,7 +62,7 @@ impl Reconciler<Key> for VolumeExpander {
     async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
         tokio::join!(self.claims.wait_for_sync(), self.volumes.wait_for_sync());
         let claim = self.claims.get(&key.0, &key.1);
-        let Some(claim) = claim.filter(|c| has_grown(c)) else {
+        let Some(claim) = claim.filter(|c| needs_expansion(c)) else {
             return Ok(Action::AwaitChange);
         };
         let Some(volume) = self.volumes.get("", &claim.spec.volume_name) else {
@@ -81,18 +81,18 @@ impl Reconciler<Key> for VolumeExpander {
             return Ok(Action::AwaitChange);
         }
         let size = claim.spec.resources.requests.get("storage");
-        if volume.capacity() < claim.request() {
+        if volume.capacity() < claim.requested_size() {
             let patch = json!({"spec": {"capacity": {"storage": size}}});
             let r = known::persistentvolumes();
             patch_if_unchanged(&self.client, &self.volumes, r, &*volume, "", patch).await?;
         }
         let conditions = &claim.status.conditions;
-        let is_pending = |c: &&Value| text(c, &["type"]) == PENDING;
+        let is_pending = |c: &&Value| text(c, &["type"]) == RESIZE_PENDING_CONDITION;
         if conditions.iter().any(|c| is_pending(&c)) {
             return Ok(Action::AwaitChange);
         }
         let pending = json!({
-            "type": PENDING, "status": "True", "lastTransitionTime": time_text(self.clock.now()),
+            "type": RESIZE_PENDING_CONDITION, "status": "True", "lastTransitionTime": time_text(self.clock.now()),
             "message": "Waiting for user to (re-)start a pod to finish file system resize of volume on node.",
         });
         let conditions: Vec<&Value> = conditions.iter().chain([&pending]).collect();

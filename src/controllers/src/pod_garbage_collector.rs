@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_reconcile::{Client, DeleteOptions};
 use serde_json::json;
 
@@ -66,7 +66,10 @@ pub fn plan(
 }
 
 /// The terminating pods on nodes that are not ready and tainted as out of service. No kubelet will finish their deletion.
-pub fn stranded(pods: &[Arc<Pod>], nodes: &[Arc<NodeView>]) -> Vec<Arc<Pod>> {
+pub fn terminating_on_out_of_service_nodes(
+    pods: &[Arc<Pod>],
+    nodes: &[Arc<NodeView>],
+) -> Vec<Arc<Pod>> {
     let down = nodes
         .iter()
         .filter(|n| n.is_out_of_service() && !n.is_ready());
@@ -98,11 +101,15 @@ pub fn start(context: &ControllerContext) {
                     let all_pods = pods.list();
                     let deleted;
                     (deleted, missing) = plan(&all_pods, &names, &missing, clock.now());
-                    let stranded = stranded(&all_pods, &nodes);
-                    for batch in [deleted, stranded].concat().chunks(DELETIONS_MAX) {
+                    let out_of_service_pods =
+                        terminating_on_out_of_service_nodes(&all_pods, &nodes);
+                    for batch in [deleted, out_of_service_pods]
+                        .concat()
+                        .chunks(DELETIONS_MAX)
+                    {
                         let deletions = batch.iter().map(|pod| {
                             let is_orphaned = missing.contains_key(&pod.node_name);
-                            delete(&client, pod, is_orphaned, clock.now())
+                            force_delete(&client, pod, is_orphaned, clock.now())
                         });
                         join_all(deletions).await;
                     }
@@ -115,7 +122,7 @@ pub fn start(context: &ControllerContext) {
 }
 
 /// Deletes a pod. A pod that has not terminated is first marked `Failed`, because no kubelet will do that and a Job may wait for it.
-async fn delete(client: &Client, pod: &Pod, is_orphaned: bool, now: Timestamp) {
+async fn force_delete(client: &Client, pod: &Pod, is_orphaned: bool, now: Timestamp) {
     let m = &pod.metadata;
     let options = DeleteOptions {
         grace_period_seconds: Some(0),
@@ -143,7 +150,7 @@ async fn delete(client: &Client, pod: &Pod, is_orphaned: bool, now: Timestamp) {
         Err(e) if !e.is_not_found() => {
             tracing::warn!(
                 pod = m.key(),
-                error = chain(&e),
+                error = error_chain(&e),
                 "a pod cannot be garbage collected, trying again"
             );
         }
@@ -220,7 +227,10 @@ mod tests {
             terminating("c", "lost"),
             pod("d", "down", "Running"),
         ];
-        assert_eq!(names(&stranded(&pods, &nodes)), ["a"]);
+        assert_eq!(
+            names(&terminating_on_out_of_service_nodes(&pods, &nodes)),
+            ["a"]
+        );
     }
 
     #[test]

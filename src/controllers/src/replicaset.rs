@@ -16,8 +16,8 @@ use serde_json::json;
 use crate::conditions;
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::{
-    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileIntervals,
-    add_pod_indexers, enqueue_controllers_of, orphan_pods, pod_from_template, pods_controlled_by,
+    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileThrottle,
+    add_pod_indexers, enqueue_owners_on_change, orphan_pods, pod_from_template, pods_controlled_by,
     slow_start_batch,
 };
 use crate::views::{Condition, Pod, ReplicaSet};
@@ -47,7 +47,7 @@ struct ReplicaSetController {
     client: Client,
     pod_control: PodControl,
     expectations: DeletionExpectations,
-    intervals: ReconcileIntervals<Key>,
+    throttle: ReconcileThrottle<Key>,
     context: ControllerContext,
 }
 
@@ -71,7 +71,7 @@ pub(crate) fn start_for_kind(context: &ControllerContext, kind: ReplicaKind) {
     let queue: WorkQueue<Key> = WorkQueue::default();
     let q = queue.clone();
     sets.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
-    enqueue_controllers_of(&pods, &queue, kind.resource, &sets, ReplicaSet::selector);
+    enqueue_owners_on_change(&pods, &queue, kind.resource, &sets, ReplicaSet::selector);
     let client = context.client(kind.field_manager);
     let recorder = context.recorder(kind.event_component);
     let controller = ReplicaSetController {
@@ -81,7 +81,7 @@ pub(crate) fn start_for_kind(context: &ControllerContext, kind: ReplicaKind) {
         pods,
         client,
         expectations,
-        intervals: ReconcileIntervals::default(),
+        throttle: ReconcileThrottle::default(),
         context: context.clone(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
@@ -95,7 +95,7 @@ impl Reconciler<Key> for ReplicaSetController {
 
     async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
         tokio::join!(self.sets.wait_for_sync(), self.pods.wait_for_sync());
-        if let Some(delay) = self.intervals.remaining(key) {
+        if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
         }
         let Some(set) = self.sets.get(&key.0, &key.1) else {
@@ -109,7 +109,7 @@ impl Reconciler<Key> for ReplicaSetController {
                 owned: &owned,
                 orphans: &orphans,
                 related: &related,
-                expected_deletions: &self.expectations.pending(),
+                expected_deletions: &self.expectations.pending_uids(),
             };
             plan(&set, &observed, self.context.clock.now())
         };
@@ -123,7 +123,7 @@ impl Reconciler<Key> for ReplicaSetController {
         // If a command reached the limit of pods per reconciliation, more pods remain, so the next reconciliation follows at once instead
         // of after an interval.
         if !reaches_burst_limit || namespace_terminates {
-            self.intervals.begin(key, owned.len());
+            self.throttle.start_interval(key, owned.len());
         }
         Ok(plan
             .requeue_after
@@ -175,7 +175,7 @@ impl ReplicaSetController {
     ) -> Result<(), CallError> {
         let owned = pods_controlled_by(&self.pods, &set.metadata.uid);
         let now = self.context.clock.now();
-        let mut status = plan::status(set, &owned, &self.expectations.pending(), now);
+        let mut status = plan::status(set, &owned, &self.expectations.pending_uids(), now);
         if !std::ptr::eq(self.kind.resource, known::replicasets()) {
             // ReplicationControllers do not have this field.
             status.terminating_replicas = None;

@@ -16,10 +16,12 @@ use kontiki_reconcile::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::plan::{ClaimStep, POD_CLAIM_NAME, claim_from_template, is_pod_done, next_claim_write};
+use self::plan::{
+    ClaimStep, POD_CLAIM_NAME_ANNOTATION, claim_from_template, is_pod_done, next_claim_write,
+};
 use crate::context::{ControllerContext, Key, key_of};
 use crate::views::Pod;
-use crate::writes::{delete_if_unchanged, patch_if_unchanged};
+use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 
 const WORKERS: usize = 8;
 /// Indexes of pods by the namespace and name of their claims, and of the templates of claims that do not exist yet.
@@ -91,7 +93,7 @@ pub fn start(context: &ControllerContext) {
     });
     let (q, c) = (queue.clone(), claims.clone());
     pods.add_event_handler(move |e| {
-        let release = |pod: &Pod| {
+        let enqueue_claims_of = |pod: &Pod| {
             for name in pod
                 .resource_claims
                 .iter()
@@ -109,13 +111,13 @@ pub fn start(context: &ControllerContext) {
             && !old.resource_claims.is_empty()
             && old.metadata.uid != pod.metadata.uid
         {
-            release(old);
+            enqueue_claims_of(old);
         }
         if pod.resource_claims.is_empty() {
             return;
         }
         if matches!(e, Event::Deleted(_)) || is_pod_done(pod) {
-            release(pod);
+            enqueue_claims_of(pod);
         } else {
             q.add(QueueKey::Pod(key_of(&pod.metadata)));
         }
@@ -221,7 +223,8 @@ impl ResourceClaimController {
         // An earlier attempt may have created the claim without writing the pod's status.
         let owned = self.claims.by_index(BY_OWNER, &m.uid);
         let is_for_entry = |c: &ObjectMeta| {
-            c.namespace == m.namespace && c.annotations.get(POD_CLAIM_NAME) == Some(&entry.name)
+            c.namespace == m.namespace
+                && c.annotations.get(POD_CLAIM_NAME_ANNOTATION) == Some(&entry.name)
         };
         if let Some(claim) = owned.iter().find(|c| is_for_entry(&c.metadata)) {
             return Ok(Some(claim.metadata.name.clone()));
@@ -272,13 +275,13 @@ impl ResourceClaimController {
                 && entry.check_owner(m, &claim.metadata).is_ok()
             {
                 let patch = json!({"status": {"reservedFor": claim.consumers_with_pod(m)}});
-                self.patch(&claim, "status", patch).await?;
+                self.patch_claim(&claim, "status", patch).await?;
             }
         }
         Ok(())
     }
 
-    async fn patch(
+    async fn patch_claim(
         &self,
         claim: &ResourceClaim,
         subresource: &'static str,
@@ -299,8 +302,8 @@ impl ResourceClaimController {
         if !consumer.is_pod() {
             return Ok(true);
         }
-        let known = self.pods.get(namespace, &consumer.name);
-        if let Some(pod) = known.filter(|p| p.metadata.uid == consumer.uid) {
+        let cached_pod = self.pods.get(namespace, &consumer.name);
+        if let Some(pod) = cached_pod.filter(|p| p.metadata.uid == consumer.uid) {
             return Ok(!is_pod_done(&pod));
         }
         match self
@@ -338,7 +341,7 @@ impl ResourceClaimController {
             None => {}
             Some(ClaimStep::KeepConsumers(remaining)) => {
                 let remaining = Some(remaining).filter(|r| !r.is_empty());
-                self.patch(
+                self.patch_claim(
                     &claim,
                     "status",
                     json!({"status": {"reservedFor": remaining}}),
@@ -348,19 +351,19 @@ impl ResourceClaimController {
             Some(ClaimStep::Deallocate) => {
                 let status = json!({"allocation": null, "reservedFor": null, "devices": null});
                 if let Some(claim) = self
-                    .patch(&claim, "status", json!({"status": status}))
+                    .patch_claim(&claim, "status", json!({"status": status}))
                     .await?
                 {
-                    self.patch(&claim, "", plan::without_finalizer(&claim))
+                    self.patch_claim(&claim, "", plan::remove_finalizer_patch(&claim))
                         .await?;
                 }
             }
             Some(ClaimStep::RemoveFinalizer) => {
-                self.patch(&claim, "", plan::without_finalizer(&claim))
+                self.patch_claim(&claim, "", plan::remove_finalizer_patch(&claim))
                     .await?;
             }
             Some(ClaimStep::Delete) => {
-                delete_if_unchanged(&self.client, known::resourceclaims(), &claim.metadata).await?;
+                delete_if_same_uid(&self.client, known::resourceclaims(), &claim.metadata).await?;
             }
         }
         Ok(())

@@ -20,7 +20,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
-use crate::controller_utils::ReconcileIntervals;
+use crate::controller_utils::ReconcileThrottle;
 use crate::custom_resources::{self, CustomResourceDefinition, WatchedVersions};
 use crate::monitored_resources::{metadata_informer, monitored_resources};
 use crate::views::{Pod, ResourceQuota};
@@ -38,7 +38,7 @@ struct ResourceQuotaController {
     client: Client,
     context: ControllerContext,
     definitions: Informer<CustomResourceDefinition>,
-    intervals: ReconcileIntervals<Key>,
+    throttle: ReconcileThrottle<Key>,
 }
 
 /// The resources that quotas support, each in one version.
@@ -56,13 +56,13 @@ pub fn start(context: &ControllerContext) {
     let resource =
         catalogue::by_name("", "v1", "resourcequotas").expect("the resource is in the catalogue");
     let quotas = context.informer::<ResourceQuota>(resource);
-    let definitions = custom_resources::definitions(context);
+    let definitions = custom_resources::crd_informer(context);
     let queue: WorkQueue<Key> = WorkQueue::default();
     let (q, crds) = (queue.clone(), definitions.clone());
     quotas.add_event_handler(move |e| {
         // A change of the status by the API server is a charge, after which the quota needs no recount.
         let is_charged_by_server =
-            matches!(e, Event::Updated { old, new } if old.spec == new.spec && is_counted(new, &crds));
+            matches!(e, Event::Updated { old, new } if old.spec == new.spec && is_status_complete(new, &crds));
         if !is_charged_by_server {
             q.add(key_of(&e.object().metadata));
         }
@@ -73,7 +73,7 @@ pub fn start(context: &ControllerContext) {
         let changed = match e {
             Event::Added(_) => false,
             Event::Updated { old, new } => {
-                old.usage_hash != new.usage_hash || old.metadata.uid != new.metadata.uid
+                old.quota_usage_hash != new.quota_usage_hash || old.metadata.uid != new.metadata.uid
             }
             Event::Deleted(_) => true,
         };
@@ -90,7 +90,7 @@ pub fn start(context: &ControllerContext) {
     for r in
         resources.filter(|r| quota::is_supported_resource(r) && !std::ptr::eq(*r, known::pods()))
     {
-        follow(context, r, &queue, &quotas);
+        recount_on_changes(context, r, &queue, &quotas);
     }
     let (q, quota_cache, cx) = (queue.clone(), quotas.clone(), context.clone());
     let watched = WatchedVersions::default();
@@ -103,10 +103,14 @@ pub fn start(context: &ControllerContext) {
             return;
         };
         // The informer stays when the definition is deleted, and is empty then.
-        if let Some(r) = watched.change(&resources) {
-            follow(&cx, r, &q, &quota_cache);
+        if let Some(r) = watched.switch_if_not_served(&resources) {
+            recount_on_changes(&cx, r, &q, &quota_cache);
         }
-        for quota in quota_cache.list().iter().filter(|quota| limits(quota, r)) {
+        for quota in quota_cache
+            .list()
+            .iter()
+            .filter(|quota| limits_resource(quota, r))
+        {
             q.add(key_of(&quota.metadata));
         }
     });
@@ -115,13 +119,13 @@ pub fn start(context: &ControllerContext) {
         client: context.client("resourcequota-controller"),
         context: context.clone(),
         definitions,
-        intervals: ReconcileIntervals::default(),
+        throttle: ReconcileThrottle::default(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
 /// Whether the objects of a resource use quota beyond their count, such as CPU or storage. Such usage can change after creation.
-fn has_amounts(resource: &Resource) -> bool {
+fn has_usage_beyond_count(resource: &Resource) -> bool {
     matches!(
         (resource.group, resource.plural),
         ("", "pods" | "services" | "persistentvolumeclaims")
@@ -130,14 +134,14 @@ fn has_amounts(resource: &Resource) -> bool {
 }
 
 /// Recounts the quotas that limit a resource when its objects are deleted.
-fn follow(
+fn recount_on_changes(
     context: &ControllerContext,
     resource: &'static Resource,
     queue: &WorkQueue<Key>,
     quotas: &Informer<ResourceQuota>,
 ) {
     let (q, quota_cache) = (queue.clone(), quotas.clone());
-    let usage_can_change = has_amounts(resource);
+    let usage_can_change = has_usage_beyond_count(resource);
     metadata_informer(context, resource).add_event_handler(move |e| {
         if matches!(e, Event::Deleted(_)) || usage_can_change && matches!(e, Event::Updated { .. })
         {
@@ -147,10 +151,10 @@ fn follow(
 }
 
 /// Whether a quota limits a resource.
-fn limits(quota: &ResourceQuota, resource: &Resource) -> bool {
+fn limits_resource(quota: &ResourceQuota, resource: &Resource) -> bool {
     let hard = get(&quota.spec, &["hard"]).and_then(Value::as_object);
     let mut names = hard.into_iter().flat_map(|h| h.keys());
-    names.any(|name| quota::tracks(resource, name))
+    names.any(|name| quota::limit_applies_to_resource(resource, name))
 }
 
 /// Enqueues the quotas of a namespace that limit a resource.
@@ -161,23 +165,27 @@ fn enqueue_quotas(
     namespace: &str,
 ) {
     for q in quotas.in_namespace(namespace) {
-        if limits(&q, resource) {
+        if limits_resource(&q, resource) {
             queue.add(key_of(&q.metadata));
         }
     }
 }
 
 /// Whether the status has the limits of the spec, and a usage for each of them.
-fn is_counted(q: &ResourceQuota, definitions: &Informer<CustomResourceDefinition>) -> bool {
-    let hard = resource_list::read(get(&q.spec, &["hard"]));
-    let status_hard = resource_list::read(get(&q.status, &["hard"]));
-    let used = resource_list::read(get(&q.status, &["used"]));
+fn is_status_complete(q: &ResourceQuota, definitions: &Informer<CustomResourceDefinition>) -> bool {
+    let hard = resource_list::from_json(get(&q.spec, &["hard"]));
+    let status_hard = resource_list::from_json(get(&q.status, &["hard"]));
+    let used = resource_list::from_json(get(&q.status, &["used"]));
     let mut missing = hard.keys().filter(|n| !used.contains_key(*n)).peekable();
     if hard != status_hard || missing.peek().is_none() {
         return hard == status_hard;
     }
     let resources = counted_resources(definitions);
-    !missing.any(|n| resources.iter().any(|r| quota::tracks(r, n)))
+    !missing.any(|n| {
+        resources
+            .iter()
+            .any(|r| quota::limit_applies_to_resource(r, n))
+    })
 }
 
 #[async_trait]
@@ -187,7 +195,7 @@ impl Reconciler<Key> for ResourceQuotaController {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
-        if let Some(delay) = self.intervals.remaining(key) {
+        if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
         }
         // The quota is read before the objects: if one is created in the meantime, the API server changes the quota,
@@ -197,15 +205,15 @@ impl Reconciler<Key> for ResourceQuotaController {
             Err(e) if e.is_not_found() => return Ok(Action::AwaitChange),
             Err(e) => return Err(e),
         };
-        let hard = resource_list::read(get(&quota.spec, &["hard"]));
-        let mut used = resource_list::read(get(&quota.status, &["used"]));
+        let hard = resource_list::from_json(get(&quota.spec, &["hard"]));
+        let mut used = resource_list::from_json(get(&quota.status, &["used"]));
         used.retain(|name, _| hard.contains_key(name));
-        let (counted, objects) = self.count(&quota, &hard).await?;
+        let (counted, objects) = self.calculate_usage(&quota, &hard).await?;
         used.extend(counted);
-        self.intervals.begin(key, objects);
-        let status_hard = resource_list::read(get(&quota.status, &["hard"]));
+        self.throttle.start_interval(key, objects);
+        let status_hard = resource_list::from_json(get(&quota.status, &["hard"]));
         let is_new = status_hard != hard || quota.status.get("hard").is_none();
-        if is_new || resource_list::read(get(&quota.status, &["used"])) != used {
+        if is_new || resource_list::from_json(get(&quota.status, &["used"])) != used {
             let status = json!({
                 "hard": map_patch(&quota.status, "hard", &hard),
                 "used": map_patch(&quota.status, "used", &used),
@@ -230,11 +238,11 @@ impl Reconciler<Key> for ResourceQuotaController {
 
 /// The merge patch that replaces a map of the status.
 fn map_patch(status: &Value, key: &str, new: &ResourceList) -> Value {
-    let mut patch = resource_list::write(new);
+    let mut patch = resource_list::to_json(new);
     let old = get(status, &[key]).and_then(Value::as_object);
-    for gone in old.into_iter().flat_map(|o| o.keys()) {
-        if !new.contains_key(gone) {
-            patch[gone] = Value::Null;
+    for old_name in old.into_iter().flat_map(|o| o.keys()) {
+        if !new.contains_key(old_name) {
+            patch[old_name] = Value::Null;
         }
     }
     patch
@@ -242,7 +250,7 @@ fn map_patch(status: &Value, key: &str, new: &ResourceList) -> Value {
 
 impl ResourceQuotaController {
     /// The usage of the objects in the quota's namespace, for the resources that the quota limits, and the number of these objects.
-    async fn count(
+    async fn calculate_usage(
         &self,
         q: &ResourceQuota,
         hard: &ResourceList,
@@ -251,7 +259,10 @@ impl ResourceQuotaController {
         let now = self.context.clock.now();
         let (mut used, mut object_count) = (ResourceList::new(), 0);
         for r in counted_resources(&self.definitions) {
-            let tracked: Vec<&String> = hard.keys().filter(|n| quota::tracks(r, n)).collect();
+            let tracked: Vec<&String> = hard
+                .keys()
+                .filter(|n| quota::limit_applies_to_resource(r, n))
+                .collect();
             if tracked.is_empty() {
                 continue;
             }
@@ -262,7 +273,7 @@ impl ResourceQuotaController {
                 namespace: q.metadata.namespace.clone(),
                 ..ListParams::default()
             };
-            if !has_amounts(r) {
+            if !has_usage_beyond_count(r) {
                 // Objects of this resource never match a scope.
                 let n = match scopes[..] {
                     [] => self.list::<IgnoredAny>(r, params).await?.len(),

@@ -181,24 +181,24 @@ impl ServiceLbController {
     }
 
     async fn execute(&self, service: &Service, plan: &LoadBalancerPlan) -> Result<(), CallError> {
-        let r = known::services();
-        let m = &service.metadata;
-        let service_key = (m.namespace.as_str(), m.name.as_str());
-        let mut metadata = precondition(m);
+        let resource = known::services();
+        let service_meta = &service.metadata;
+        let service_key = (service_meta.namespace.as_str(), service_meta.name.as_str());
+        let mut metadata = precondition(service_meta);
         // The annotation is written first, so that the node announces the address before clients see it.
-        let announced_by = m.annotations.get(ANNOUNCED_BY);
+        let announced_by = service_meta.annotations.get(ANNOUNCED_BY);
         if announced_by != plan.announced_by.as_ref() {
             let mut changed = metadata.clone();
             changed["annotations"] = json!({ANNOUNCED_BY: plan.announced_by});
             let patch = json!({"metadata": changed});
             let written = self
                 .client
-                .patch(r, service_key, "", PatchKind::Merge, &patch)
+                .patch(resource, service_key, "", PatchKind::Merge, &patch)
                 .await?;
             metadata["resourceVersion"] = written["metadata"]["resourceVersion"].clone();
             self.services.observe_write(&written);
         }
-        if plan::addresses(service) == plan.ingress {
+        if plan::ingress_addresses(service) == plan.ingress {
             return Ok(());
         }
         let ingress: Vec<Value> = plan
@@ -214,7 +214,7 @@ impl ServiceLbController {
         let patch = json!({"metadata": metadata, "status": {"loadBalancer": status}});
         let written = self
             .client
-            .patch(r, service_key, "status", PatchKind::Merge, &patch)
+            .patch(resource, service_key, "status", PatchKind::Merge, &patch)
             .await?;
         self.services.observe_write(&written);
         Ok(())

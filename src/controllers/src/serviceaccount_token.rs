@@ -18,10 +18,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
-use crate::writes::{delete_if_unchanged, patch_if_unchanged};
+use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 
 const WORKERS: usize = 5;
-const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+const ACCOUNT_UID_ANNOTATION: &str = "kubernetes.io/service-account.uid";
 
 /// A Secret and the ServiceAccount that its token is for.
 #[derive(Clone, Copy, Debug)]
@@ -69,7 +69,7 @@ impl View for Account {
 
 impl TokenSecret {
     /// The name of the Secret's ServiceAccount.
-    pub(crate) fn account(&self) -> &str {
+    pub(crate) fn account_name(&self) -> &str {
         let name = self
             .metadata
             .annotations
@@ -78,21 +78,21 @@ impl TokenSecret {
     }
 
     pub(crate) fn is_for(&self, account: &Account) -> bool {
-        let uid = self.metadata.annotations.get(ACCOUNT_UID);
+        let uid = self.metadata.annotations.get(ACCOUNT_UID_ANNOTATION);
         uid.is_none_or(|u| u.is_empty() || *u == account.metadata.uid)
     }
 }
 
 impl Account {
     /// Whether the account lists the Secret in `secrets`, which marks automatically generated tokens.
-    pub(crate) fn lists(&self, secret: &str) -> bool {
+    pub(crate) fn lists_secret(&self, secret: &str) -> bool {
         let mut secrets = self.secrets.iter();
         secrets.any(|s| object::text(s, &["name"]) == secret)
     }
 }
 
 /// The informer for Secrets with tokens.
-pub(crate) fn token_secrets(context: &ControllerContext) -> Informer<TokenSecret> {
+pub(crate) fn token_secret_informer(context: &ControllerContext) -> Informer<TokenSecret> {
     let selection = Selection {
         field_selector: "type=kubernetes.io/service-account-token".into(),
         ..Selection::default()
@@ -110,7 +110,7 @@ struct TokensController {
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext, ca_pem: &str, sign: TokenSigner) {
-    let secrets = token_secrets(context);
+    let secrets = token_secret_informer(context);
     let accounts = context.informer::<Account>(known::serviceaccounts());
     let queue: WorkQueue<Key> = WorkQueue::default();
     let q = queue.clone();
@@ -122,7 +122,7 @@ pub fn start(context: &ControllerContext, ca_pem: &str, sign: TokenSigner) {
         if is_recreated || matches!(e, Event::Deleted(_)) {
             let m = &e.object().metadata;
             let all = s.in_namespace(&m.namespace);
-            for secret in all.iter().filter(|s| s.account() == m.name) {
+            for secret in all.iter().filter(|s| s.account_name() == m.name) {
                 q.add(key_of(&secret.metadata));
             }
         }
@@ -155,7 +155,7 @@ impl Reconciler<Key> for TokensController {
         // The account is read from the API, because the informer may not yet show an account that was created just before its Secret.
         let account: Option<Account> = match self
             .client
-            .get(known::serviceaccounts(), &key.0, secret.account())
+            .get(known::serviceaccounts(), &key.0, secret.account_name())
             .await
         {
             Ok(a) => Some(a),
@@ -164,7 +164,7 @@ impl Reconciler<Key> for TokensController {
         };
         let r = known::secrets();
         match account.filter(|a| secret.is_for(a)) {
-            None => delete_if_unchanged(&self.client, r, &secret.metadata).await?,
+            None => delete_if_same_uid(&self.client, r, &secret.metadata).await?,
             Some(account) => {
                 if let Some(patch) = self.missing_data(&secret, &account)? {
                     patch_if_unchanged(&self.client, &self.secrets, r, &*secret, "", patch).await?;
@@ -205,7 +205,7 @@ impl TokensController {
         if data.is_empty() {
             return Ok(None);
         }
-        let annotations = json!({SERVICE_ACCOUNT_NAME_ANNOTATION: account.metadata.name, ACCOUNT_UID: account.metadata.uid});
+        let annotations = json!({SERVICE_ACCOUNT_NAME_ANNOTATION: account.metadata.name, ACCOUNT_UID_ANNOTATION: account.metadata.uid});
         Ok(Some(
             json!({"metadata": {"annotations": annotations}, "data": data}),
         ))
@@ -215,7 +215,7 @@ impl TokensController {
     async fn remove_secret_references(&self, (namespace, secret): &Key) -> Result<(), CallError> {
         let is_secret = |s: &&Value| object::text(s, &["name"]) == secret;
         for account in self.accounts.in_namespace(namespace) {
-            if !account.lists(secret) {
+            if !account.lists_secret(secret) {
                 continue;
             }
             let remaining: Vec<&Value> = account.secrets.iter().filter(|s| !is_secret(s)).collect();

@@ -118,13 +118,13 @@ pub fn start(context: &ControllerContext) {
 #[derive(Debug, PartialEq)]
 pub enum Command {
     /// Add the finalizer.
-    Protect,
+    AddFinalizer,
     /// Remove the finalizer.
-    Release,
+    RemoveFinalizer,
     /// Report this condition.
-    Report(Condition),
+    SetCondition(Condition),
     /// Check again after this time.
-    Wait(Duration),
+    RecheckAfter(Duration),
 }
 
 /// Plans the next step for a ServiceCIDR. `addresses` are the cluster IPs of all Services.
@@ -148,11 +148,11 @@ pub fn plan(
             last_transition_time: Some(time_text(now)),
             last_update_time: None,
         };
-        (!current.is_some_and(is_same)).then_some(Command::Report(condition))
+        (!current.is_some_and(is_same)).then_some(Command::SetCondition(condition))
     };
     let Some(deleted_at) = m.deletion_timestamp.as_ref() else {
         if !is_protected {
-            return Some(Command::Protect);
+            return Some(Command::AddFinalizer);
         }
         return report("True", "", "Kubernetes Service CIDR is ready");
     };
@@ -171,8 +171,8 @@ pub fn plan(
     let deleted_at: Timestamp = deleted_at.parse().unwrap_or(now);
     let age = Duration::try_from(now.duration_since(deleted_at)).unwrap_or_default();
     Some(match DELETION_GRACE_PERIOD.checked_sub(age) {
-        Some(remaining) if !remaining.is_zero() => Command::Wait(remaining),
-        _ => Command::Release,
+        Some(remaining) if !remaining.is_zero() => Command::RecheckAfter(remaining),
+        _ => Command::RemoveFinalizer,
     })
 }
 
@@ -193,16 +193,16 @@ impl Reconciler<String> for ServiceCidrController {
         let finalizers = cidr.metadata.finalizers.iter().map(String::as_str);
         let (subresource, patch) = match command {
             None => return Ok(Action::AwaitChange),
-            Some(Command::Wait(delay)) => return Ok(Action::RequeueAfter(delay)),
-            Some(Command::Protect) => {
+            Some(Command::RecheckAfter(delay)) => return Ok(Action::RequeueAfter(delay)),
+            Some(Command::AddFinalizer) => {
                 let finalizers: Vec<&str> = finalizers.chain([FINALIZER]).collect();
                 ("", json!({"metadata": {"finalizers": finalizers}}))
             }
-            Some(Command::Release) => {
+            Some(Command::RemoveFinalizer) => {
                 let finalizers: Vec<&str> = finalizers.filter(|f| *f != FINALIZER).collect();
                 ("", json!({"metadata": {"finalizers": finalizers}}))
             }
-            Some(Command::Report(condition)) => {
+            Some(Command::SetCondition(condition)) => {
                 let mut all = cidr.status.conditions.clone();
                 all.retain(|c| c.kind != condition.kind);
                 all.push(condition);
@@ -237,16 +237,16 @@ mod tests {
             plan(&small, all, [ip].into_iter(), now)
         };
         let alone = [small.clone()];
-        let Some(Command::Report(condition)) = plan(&alone, "10.1.0.7") else {
+        let Some(Command::SetCondition(condition)) = plan(&alone, "10.1.0.7") else {
             panic!("it is in use");
         };
         assert_eq!(
             (&*condition.status, &*condition.reason),
             ("False", "Terminating")
         );
-        assert_eq!(plan(&alone, "10.2.0.7"), Some(Command::Release));
+        assert_eq!(plan(&alone, "10.2.0.7"), Some(Command::RemoveFinalizer));
         let both = [small.clone(), large];
-        assert_eq!(plan(&both, "10.1.0.7"), Some(Command::Release));
+        assert_eq!(plan(&both, "10.1.0.7"), Some(Command::RemoveFinalizer));
     }
 
     #[test]
@@ -259,6 +259,6 @@ mod tests {
             std::iter::empty(),
             now,
         );
-        assert_eq!(next, Some(Command::Wait(Duration::from_secs(6))));
+        assert_eq!(next, Some(Command::RecheckAfter(Duration::from_secs(6))));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Follows upstream's page "Certificates and Certificate Signing Requests", with upstream's error texts.
 
-use kontiki_pki::ca::FRONT_PROXY;
+use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_pki::sign::Usage;
 
@@ -46,9 +46,9 @@ impl Signer {
     ) -> Result<(), String> {
         match self {
             Signer::ApiServerClient => {
-                if request.common_name == FRONT_PROXY {
+                if request.common_name == FRONT_PROXY_COMMON_NAME {
                     return Err(format!(
-                        "the name {FRONT_PROXY} is reserved for the API server"
+                        "the name {FRONT_PROXY_COMMON_NAME} is reserved for the API server"
                     ));
                 }
                 check_client_usages(&csr.spec.usages)
@@ -90,11 +90,11 @@ fn check_node_subject(request: &Pkcs10Request) -> Result<(), String> {
     Ok(())
 }
 
-fn check_usages(csr: &CertificateSigningRequest, wanted: [Usage; 2]) -> Result<(), String> {
-    if csr.has_usages(wanted) {
+fn check_usages(csr: &CertificateSigningRequest, required: [Usage; 2]) -> Result<(), String> {
+    if csr.has_usages(required) {
         return Ok(());
     }
-    let [a, b] = wanted.map(Usage::as_str);
+    let [a, b] = required.map(Usage::as_str);
     Err(format!("usages did not match [{a} key encipherment {b}]"))
 }
 
@@ -126,7 +126,7 @@ mod tests {
     fn check(signer: &str, profile: &Profile, usages: &[&str]) -> Result<(), String> {
         let csr = csr(signer, "u", profile, usages);
         let signer = Signer::from_name(&csr.spec.signer_name).expect("a signer");
-        signer.check(&csr, &csr.request().expect("a request"))
+        signer.check(&csr, &csr.parse_request().expect("a request"))
     }
 
     fn serving(names: &[&str]) -> Profile {
@@ -166,8 +166,8 @@ mod tests {
                 "usages did not match",
             ),
         ] {
-            let why = check(signer, profile, usages).expect_err(want);
-            assert!(why.contains(want), "{why}");
+            let error = check(signer, profile, usages).expect_err(want);
+            assert!(error.contains(want), "{error}");
         }
     }
 
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!(e, "invalid usage for client certificate: server auth");
         let e = check(signer, &user, &["digital signature"]).expect_err("no client usage");
         assert!(e.starts_with("missing required usage"), "{e}");
-        let proxy = Profile::client(FRONT_PROXY, "developers");
+        let proxy = Profile::client(FRONT_PROXY_COMMON_NAME, "developers");
         assert!(
             check(signer, &proxy, CLIENT).is_err(),
             "the front proxy can impersonate any user"

@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::{
-    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileIntervals,
-    RevisionHistory, add_pod_indexers, enqueue_controllers_of, orphan_pods, pods_controlled_by,
+    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileThrottle,
+    RevisionHistory, add_pod_indexers, enqueue_owners_on_change, orphan_pods, pods_controlled_by,
     slow_start_batch,
 };
 use crate::views::{ControllerRevision, Meta, Pod, StatefulSet};
@@ -32,7 +32,7 @@ pub use retention::ClaimOwnerChange;
 
 const WORKERS: usize = 5;
 /// The label with the hash of a revision's template.
-const REVISION_HASH: &str = "controller.kubernetes.io/hash";
+const REVISION_HASH_LABEL: &str = "controller.kubernetes.io/hash";
 
 struct StatefulSetController {
     sets: Informer<StatefulSet>,
@@ -43,7 +43,7 @@ struct StatefulSetController {
     recorder: EventRecorder,
     pod_control: PodControl,
     expectations: DeletionExpectations,
-    intervals: ReconcileIntervals<Key>,
+    throttle: ReconcileThrottle<Key>,
     context: ControllerContext,
 }
 
@@ -61,7 +61,7 @@ pub fn start(context: &ControllerContext) {
     let queue: WorkQueue<Key> = WorkQueue::default();
     let q = queue.clone();
     sets.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
-    enqueue_controllers_of(&pods, &queue, statefulsets(), &sets, StatefulSet::selector);
+    enqueue_owners_on_change(&pods, &queue, statefulsets(), &sets, StatefulSet::selector);
     let claims = context.informer::<Meta>(persistentvolumeclaims());
     // A pod may wait for the deletion of an earlier claim.
     let (q, s) = (queue.clone(), sets.clone());
@@ -87,13 +87,13 @@ pub fn start(context: &ControllerContext) {
             expectations.clone(),
         ),
         claims,
-        history: RevisionHistory::new(context, &client, REVISION_HASH),
+        history: RevisionHistory::new(context, &client, REVISION_HASH_LABEL),
         sets,
         pods,
         client,
         recorder,
         expectations,
-        intervals: ReconcileIntervals::default(),
+        throttle: ReconcileThrottle::default(),
         context: context.clone(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
@@ -112,19 +112,19 @@ impl Reconciler<Key> for StatefulSetController {
             self.claims.wait_for_sync(),
             self.history.wait_for_sync()
         );
-        if let Some(delay) = self.intervals.remaining(key) {
+        if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
         }
         let Some(set) = self.sets.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);
         };
         let owner = Owner::new(statefulsets(), &set.metadata);
-        let mut revisions = self.history.claim(owner, &set.selector()).await?;
+        let mut revisions = self.history.claim_revisions(owner, &set.selector()).await?;
         let pods = self.claim_pods(&set).await?;
         let mut collision_count = set.status.collision_count.unwrap_or(0);
         let update = self
             .history
-            .sync(owner, set.template(), &mut revisions, &mut collision_count)
+            .ensure_revision(owner, set.template(), &mut revisions, &mut collision_count)
             .await?;
         let current = revisions
             .iter()
@@ -133,10 +133,10 @@ impl Reconciler<Key> for StatefulSetController {
         let plan = {
             let observed = ObservedStatefulSet {
                 pods: &pods,
-                expected_deletions: &self.expectations.pending(),
-                claim: &|name| self.claims.get(&key.0, name),
-                current: &current,
-                update: &update,
+                expected_deletions: &self.expectations.pending_uids(),
+                get_claim: &|name| self.claims.get(&key.0, name),
+                current_revision: &current,
+                update_revision: &update,
                 collision_count,
             };
             plan(&set, &observed, self.context.clock.now())
@@ -148,7 +148,7 @@ impl Reconciler<Key> for StatefulSetController {
             patch_if_unchanged(&self.client, &self.sets, r, &*set, "status", patch).await?;
         }
         result?;
-        self.intervals.begin(key, pods.len());
+        self.throttle.start_interval(key, pods.len());
         let mut live: BTreeSet<&str> = pods.iter().map(|p| revision_of(p)).collect();
         live.extend([
             current.metadata.name.as_str(),
@@ -196,14 +196,14 @@ impl StatefulSetController {
                 let created = match self.create_claims(owner, name, claims).await {
                     Ok(()) => self
                         .pod_control
-                        .create_pod(&owner.metadata.namespace, pod)
+                        .create_without_event(&owner.metadata.namespace, pod)
                         .await
                         .map(drop),
                     Err(e) => Err(e),
                 };
                 // `AlreadyExists` gets no event: the pod was created earlier, and the informer does not show it yet.
                 if !created.as_ref().is_err_and(CallError::is_already_exists) {
-                    self.record(owner, "Create", name, created.as_ref().err());
+                    self.record_pod_event(owner, "Create", name, created.as_ref().err());
                 }
                 created
             }
@@ -223,17 +223,17 @@ impl StatefulSetController {
                     .await
                     .map(drop)
             }
-            Command::SetIdentity(pod, labels) => {
+            Command::SetIdentityLabels(pod, labels) => {
                 let (r, patch) = (known::pods(), json!({"metadata": {"labels": labels}}));
                 let written = patch_if_unchanged(&self.client, &self.pods, r, &**pod, "", patch)
                     .await
                     .map(drop);
-                self.record(owner, "Update", &pod.metadata.name, written.as_ref().err());
+                self.record_pod_event(owner, "Update", &pod.metadata.name, written.as_ref().err());
                 written
             }
             Command::DeletePod(pod) => {
-                let deleted = self.pod_control.delete_pod(pod).await.map(drop);
-                self.record(owner, "Delete", &pod.metadata.name, deleted.as_ref().err());
+                let deleted = self.pod_control.delete_without_event(pod).await.map(drop);
+                self.record_pod_event(owner, "Delete", &pod.metadata.name, deleted.as_ref().err());
                 deleted
             }
         }
@@ -271,7 +271,7 @@ impl StatefulSetController {
     }
 
     /// Records an event about a pod, with upstream's reasons and texts.
-    fn record(&self, owner: Owner<'_>, verb: &str, pod: &str, error: Option<&CallError>) {
+    fn record_pod_event(&self, owner: Owner<'_>, verb: &str, pod: &str, error: Option<&CallError>) {
         let (set_ref, set) = (owner.object_ref(), &owner.metadata.name);
         match error {
             None => {

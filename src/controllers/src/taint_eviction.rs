@@ -19,7 +19,7 @@ use serde_json::json;
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::{add_node_indexer, pods_on_node};
 use crate::views::{NodeView, Pod};
-use crate::writes::{delete_if_unchanged, disruption_target_condition, merge_pod_status};
+use crate::writes::{delete_if_same_uid, disruption_target_condition, merge_pod_status};
 
 const WORKERS: usize = 4;
 
@@ -32,7 +32,7 @@ struct TaintEvictionController {
     /// When the taints on each pod's node were first observed. Taints that users add have no `timeAdded`.
     tainted_since: Mutex<HashMap<Key, ObservedTaints>>,
     /// The pods that will be evicted when their `tolerationSeconds` expire.
-    scheduled: Mutex<HashMap<Key, ObjectRef>>,
+    scheduled_evictions: Mutex<HashMap<Key, ObjectRef>>,
 }
 
 /// When each `NoExecute` taint of a node was first observed, by key and value.
@@ -84,7 +84,7 @@ pub fn start(context: &ControllerContext) {
         recorder: context.recorder("taint-eviction-controller"),
         context: context.clone(),
         tainted_since: Mutex::default(),
-        scheduled: Mutex::default(),
+        scheduled_evictions: Mutex::default(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
@@ -100,12 +100,12 @@ pub enum Eviction {
     Now,
 }
 
-/// Decides when a pod is evicted from a node with these taints. A taint without `timeAdded` counts from the time that `observed` returns
+/// Decides when a pod is evicted from a node with these taints. A taint without `timeAdded` counts from the time that `first_observed` returns
 /// for it. No taint counts from before the pod was scheduled.
 pub fn plan(
     pod: &Pod,
     taints: &[Taint],
-    observed: impl Fn(&Taint) -> Timestamp,
+    first_observed: impl Fn(&Taint) -> Timestamp,
     now: Timestamp,
 ) -> Eviction {
     let mut seconds_left: Option<i64> = None;
@@ -121,7 +121,7 @@ pub fn plan(
             .time_added
             .as_deref()
             .and_then(|a| a.parse::<Timestamp>().ok())
-            .unwrap_or_else(|| observed(taint));
+            .unwrap_or_else(|| first_observed(taint));
         let start = pod.scheduled_since.map_or(added, |s| s.max(added));
         let elapsed = now.as_second() - start.as_second();
         let remaining = seconds.max(0).saturating_sub(elapsed);
@@ -156,7 +156,7 @@ impl TaintEvictionController {
     /// Drops the state of a pod that will not be evicted, and records upstream's event if its eviction was scheduled.
     fn cancel_eviction(&self, pod: &Key) {
         self.tainted_since.lock().remove(pod);
-        let scheduled = self.scheduled.lock().remove(pod);
+        let scheduled = self.scheduled_evictions.lock().remove(pod);
         if let Some(pod_ref) = scheduled {
             let text = format!("Cancelling deletion of Pod {}/{}", pod.0, pod.1);
             self.recorder.normal(pod_ref, "TaintManagerEviction", text);
@@ -188,11 +188,11 @@ impl Reconciler<Key> for TaintEvictionController {
             }
             Eviction::After(time) => {
                 let pod_ref = ObjectRef::new(known::pods(), &pod.metadata);
-                self.scheduled.lock().insert(key.clone(), pod_ref);
+                self.scheduled_evictions.lock().insert(key.clone(), pod_ref);
                 Ok(Action::RequeueAfter(time))
             }
             Eviction::Now => {
-                self.scheduled.lock().remove(key);
+                self.scheduled_evictions.lock().remove(key);
                 let message = "Taint manager: deleting due to NoExecute taint";
                 let condition = disruption_target_condition(
                     &pod.metadata,
@@ -205,7 +205,7 @@ impl Reconciler<Key> for TaintEvictionController {
                 let pod_ref = ObjectRef::new(known::pods(), &pod.metadata);
                 let text = format!("Marking for deletion Pod {}/{}", key.0, key.1);
                 self.recorder.normal(pod_ref, "TaintManagerEviction", text);
-                delete_if_unchanged(&self.client, known::pods(), &pod.metadata).await?;
+                delete_if_same_uid(&self.client, known::pods(), &pod.metadata).await?;
                 self.tainted_since.lock().remove(key);
                 Ok(Action::AwaitChange)
             }

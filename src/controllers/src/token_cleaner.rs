@@ -12,7 +12,7 @@ use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQue
 
 use crate::context::ControllerContext;
 use crate::views::{BootstrapTokenSecret, Expiration};
-use crate::writes::delete_if_unchanged;
+use crate::writes::delete_if_same_uid;
 
 const WORKERS: usize = 1;
 /// Tokens with a later expiration are checked again after this time, as the clock may be adjusted.
@@ -57,7 +57,7 @@ fn plan(expiration: Expiration, now: Timestamp) -> Command {
             let delay = Duration::try_from(t.duration_since(now)).unwrap_or_default();
             Command::RecheckAfter(delay.min(RECHECK_INTERVAL_MAX))
         }
-        Expiration::Unreadable => Command::Delete,
+        Expiration::Invalid => Command::Delete,
     }
 }
 
@@ -77,7 +77,7 @@ impl Reconciler<String> for TokenCleaner {
             Command::RecheckAfter(delay) => return Ok(Action::RequeueAfter(delay)),
             Command::Delete => {}
         }
-        delete_if_unchanged(&self.client, known::secrets(), &token.metadata).await?;
+        delete_if_same_uid(&self.client, known::secrets(), &token.metadata).await?;
         Ok(Action::AwaitChange)
     }
 }
@@ -92,7 +92,7 @@ mod tests {
         let now: Timestamp = "2030-01-01T00:00:00Z".parse().expect("a time");
         assert_eq!(plan(Expiration::Never, now), Command::Keep);
         assert_eq!(plan(at("2030-01-01T00:00:00Z"), now), Command::Delete);
-        assert_eq!(plan(Expiration::Unreadable, now), Command::Delete);
+        assert_eq!(plan(Expiration::Invalid, now), Command::Delete);
         let soon = Command::RecheckAfter(Duration::from_secs(5));
         assert_eq!(plan(at("2030-01-01T00:00:05Z"), now), soon);
         assert_eq!(

@@ -43,24 +43,24 @@ const STEPS: [TtlStep; 5] = [
 #[derive(Default)]
 struct ClusterSize {
     nodes: usize,
-    step: usize,
+    step_index: usize,
 }
 
 impl ClusterSize {
     fn set_nodes(&mut self, nodes: usize) {
         self.nodes = nodes;
-        if nodes > STEPS[self.step].nodes_max {
-            self.step += 1;
-        } else if nodes < STEPS[self.step].nodes_min {
-            self.step -= 1;
+        if nodes > STEPS[self.step_index].nodes_max {
+            self.step_index += 1;
+        } else if nodes < STEPS[self.step_index].nodes_min {
+            self.step_index -= 1;
         }
     }
 
     fn ttl(&self) -> String {
-        STEPS[self.step].ttl_seconds.to_string()
+        STEPS[self.step_index].ttl_seconds.to_string()
     }
 
-    fn is_shown_by(&self, node: &NodeView) -> bool {
+    fn matches_annotation(&self, node: &NodeView) -> bool {
         node.metadata.annotations.get(ANNOTATION) == Some(&self.ttl())
     }
 }
@@ -86,7 +86,7 @@ pub fn start(context: &ControllerContext) {
             // Each node gets a new TTL with its next heartbeat.
             Event::Updated { .. } => {}
         }
-        if !size.is_shown_by(e.object()) {
+        if !size.matches_annotation(e.object()) {
             q.add(e.object().metadata.name.clone());
         }
     });
@@ -110,7 +110,7 @@ impl Reconciler<String> for TtlController {
         };
         let ttl = {
             let size = self.size.lock();
-            (!size.is_shown_by(&node)).then(|| size.ttl())
+            (!size.matches_annotation(&node)).then(|| size.ttl())
         };
         if let Some(ttl) = ttl {
             let patch = json!({"metadata": {"annotations": {ANNOTATION: ttl}}});

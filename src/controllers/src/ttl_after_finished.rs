@@ -28,7 +28,7 @@ pub fn start(context: &ControllerContext) {
     let q = queue.clone();
     jobs.add_event_handler(move |e| {
         let job = e.object();
-        if job.spec.ttl_seconds_after_finished.is_some() && job.finished().is_some() {
+        if job.spec.ttl_seconds_after_finished.is_some() && job.finished_condition().is_some() {
             q.add(key_of(&job.metadata));
         }
     });
@@ -43,7 +43,7 @@ pub fn start(context: &ControllerContext) {
 /// The time until a Job expires, if it does.
 fn time_left(job: &Job, now: Timestamp) -> Option<Duration> {
     let ttl = job.spec.ttl_seconds_after_finished?;
-    let finished = job.finished()?.last_transition_time.as_deref()?;
+    let finished = job.finished_condition()?.last_transition_time.as_deref()?;
     let finished: Timestamp = finished.parse().ok()?;
     let seconds_left = ttl.saturating_sub(now.duration_since(finished).as_secs());
     (!job.metadata.is_deleting())
@@ -66,7 +66,8 @@ impl Reconciler<Key> for TtlController {
             Some(Duration::ZERO) => {
                 let m = &job.metadata;
                 // The precondition protects a Job whose TTL was changed in the meantime.
-                let mut options = DeleteOptions::for_uid(&m.uid).at_revision(&m.resource_version);
+                let mut options =
+                    DeleteOptions::for_uid(&m.uid).with_resource_version(&m.resource_version);
                 options.propagation_policy = Some("Foreground");
                 let deleted = self
                     .client

@@ -55,7 +55,7 @@ struct PolicyStatusController {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let policies = context.informer::<Policy>(*POLICIES);
-    let definitions = custom_resources::definitions(context);
+    let definitions = custom_resources::crd_informer(context);
     let queue: WorkQueue<String> = WorkQueue::default();
     let q = queue.clone();
     policies.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
@@ -79,13 +79,16 @@ fn plan(generation: i64, policy: &Value, definitions: &[Value]) -> Value {
 }
 
 impl PolicyStatusController {
-    async fn definitions_of(&self, policy: &Value) -> Result<Vec<Value>, CallError> {
+    async fn fetch_definitions(&self, policy: &Value) -> Result<Vec<Value>, CallError> {
         let groups = type_checked_api_groups(policy);
         let all = self.definitions.list().into_iter();
         let in_groups = all.filter(|d| groups.contains(d.group()));
         let mut definitions = Vec::new();
         for definition in in_groups.take(DEFINITIONS_MAX) {
-            let (resource, name) = (custom_resources::resource(), &definition.metadata().name);
+            let (resource, name) = (
+                custom_resources::crd_resource(),
+                &definition.metadata().name,
+            );
             match self.client.get(resource, "", name).await {
                 Ok(definition) => definitions.push(definition),
                 Err(e) if e.is_not_found() => {}
@@ -115,8 +118,8 @@ impl Reconciler<String> for PolicyStatusController {
             return Ok(Action::AwaitChange);
         }
         let object = json!({"spec": policy.spec});
-        let definitions = self.definitions_of(&object).await?;
-        let status = kontiki_base::compute(|| plan(generation, &object, &definitions));
+        let definitions = self.fetch_definitions(&object).await?;
+        let status = kontiki_base::run_cpu_bound(|| plan(generation, &object, &definitions));
         let (client, patch) = (&self.client, json!({"status": status}));
         patch_if_unchanged(client, &self.policies, *POLICIES, &*policy, "status", patch).await?;
         Ok(Action::AwaitChange)

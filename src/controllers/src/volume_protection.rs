@@ -38,7 +38,7 @@ pub fn start_for_claims(context: &ControllerContext) {
     let q = queue.clone();
     pods.add_event_handler(move |e| {
         let pod = e.object();
-        for claim in &pod.claims {
+        for claim in &pod.pvc_names {
             q.add((pod.metadata.namespace.clone(), claim.clone()));
         }
     });
@@ -84,7 +84,7 @@ fn blocks_deletion(pod: &Pod, claim: &ObjectMeta) -> bool {
     !pod.node_name.is_empty() && !has_released_claim
 }
 
-fn is_protected(meta: &ObjectMeta, finalizer: &str) -> bool {
+fn is_deleting_with_finalizer(meta: &ObjectMeta, finalizer: &str) -> bool {
     meta.is_deleting() && meta.finalizers.iter().any(|f| f == finalizer)
 }
 
@@ -93,7 +93,7 @@ impl<V: View> ProtectionController<V> {
         let (q, finalizer) = (queue.clone(), self.finalizer);
         self.objects.add_event_handler(move |e| {
             let m = e.object().metadata();
-            if is_protected(m, finalizer) {
+            if is_deleting_with_finalizer(m, finalizer) {
                 q.add(key_of(m));
             }
         });
@@ -113,11 +113,11 @@ impl<V: View> Reconciler<Key> for ProtectionController<V> {
             return Ok(Action::AwaitChange);
         };
         let m = object.metadata();
-        if !is_protected(m, self.finalizer) || (self.is_used)(&object, &self.pods) {
+        if !is_deleting_with_finalizer(m, self.finalizer) || (self.is_used)(&object, &self.pods) {
             return Ok(Action::AwaitChange);
         }
         // Waits until the pod informer is current, to prevent data loss: a pod that uses the object may have been scheduled a moment ago.
-        let revision = self.client.api().progress().await?;
+        let revision = self.client.api().request_watch_progress().await?;
         self.pods.wait_for_revision(revision).await;
         if !(self.is_used)(&object, &self.pods) {
             let others: Vec<&String> = m

@@ -46,7 +46,7 @@ pub(crate) async fn patch_if_unchanged<V: View>(
 ///
 /// # Errors
 /// The API refuses the deletion.
-pub(crate) async fn delete_if_unchanged(
+pub(crate) async fn delete_if_same_uid(
     client: &Client,
     resource: &'static Resource,
     meta: &ObjectMeta,
@@ -103,7 +103,7 @@ pub(crate) async fn merge_pod_status(
 /// Whether an object could not be created because its namespace is being deleted (upstream's
 /// `NamespaceTerminatingCause`).
 pub(crate) fn is_namespace_terminating(e: &CallError) -> bool {
-    let causes = e.refusal().map(|e| &e.0.causes);
+    let causes = e.api_error().map(|e| &e.0.causes);
     let mut causes = causes.into_iter().flatten();
     causes.any(|c| c.reason == "NamespaceTerminating")
 }

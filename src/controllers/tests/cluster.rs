@@ -30,28 +30,32 @@ async fn bootstrap_tokens_sign_cluster_info_until_they_expire() {
         "metadata": {"namespace": "kube-public", "name": "cluster-info"}, "data": {"kubeconfig": "text"},
     });
     fake.put(known::configmaps(), info);
-    let text = |s: &str| base64::engine::general_purpose::STANDARD.encode(s);
+    let base64_of = |s: &str| base64::engine::general_purpose::STANDARD.encode(s);
     let token = |id: &str, expiration: &str| {
         json!({
             "metadata": {"namespace": "kube-system", "name": format!("bootstrap-token-{id}")},
             "type": "bootstrap.kubernetes.io/token",
             "data": {
-                "token-id": text(id), "token-secret": text("0123456789abcdef"),
-                "usage-bootstrap-signing": text("true"), "expiration": text(expiration),
+                "token-id": base64_of(id), "token-secret": base64_of("0123456789abcdef"),
+                "usage-bootstrap-signing": base64_of("true"), "expiration": base64_of(expiration),
             },
         })
     };
     fake.put(known::secrets(), token("aaaaaa", "2999-01-01T00:00:00Z"));
     fake.put(known::secrets(), token("bbbbbb", "2001-01-01T00:00:00Z"));
     let (tasks, _) = start(&fake, &["bootstrap-signer", "token-cleaner"]);
-    let signed = |id: &'static str| {
+    let is_signed_only_by = |id: &'static str| {
         move |maps: &[Value]| {
             let keys = maps[0]["data"].as_object().expect("data").len();
             keys == 2 && maps[0]["data"][format!("jws-kubeconfig-{id}")].is_string()
         }
     };
-    fake.wait_for(known::configmaps(), "a signature", signed("aaaaaa"))
-        .await;
+    fake.wait_for(
+        known::configmaps(),
+        "a signature",
+        is_signed_only_by("aaaaaa"),
+    )
+    .await;
     fake.wait_for(known::secrets(), "only the valid token", |s| {
         s.len() == 1 && s[0]["metadata"]["name"] == "bootstrap-token-aaaaaa"
     })
@@ -68,8 +72,12 @@ async fn bootstrap_tokens_sign_cluster_info_until_they_expire() {
         )
         .await
         .expect("deleted");
-    fake.wait_for(known::configmaps(), "another signature", signed("cccccc"))
-        .await;
+    fake.wait_for(
+        known::configmaps(),
+        "another signature",
+        is_signed_only_by("cccccc"),
+    )
+    .await;
     tasks.stop().await;
 }
 
@@ -147,20 +155,20 @@ async fn finalizing_a_namespace_keeps_its_metadata() {
     tasks.stop().await;
 }
 
-fn owned(name: &str, owner: &Value, r: &str) -> Value {
+fn dependent_object(name: &str, owner: &Value, kind: &str) -> Value {
     let reference = json!({"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": owner["metadata"]["name"],
         "uid": owner["metadata"]["uid"], "controller": true, "blockOwnerDeletion": true});
-    json!({"metadata": {"namespace": "ns", "name": name, "ownerReferences": [reference]}, "kind": r})
+    json!({"metadata": {"namespace": "ns", "name": name, "ownerReferences": [reference]}, "kind": kind})
 }
 
 #[tokio::test]
 async fn pods_of_a_namespace_are_deleted_before_other_content() {
     let fake = FakeApi::default();
     fake.put(known::namespaces(), json!({"metadata": {"name": "x"}}));
-    let held = json!({"namespace": "x", "name": "p", "finalizers": ["example.com/f"]});
-    fake.put(known::pods(), json!({"metadata": held}));
-    let used = json!({"metadata": {"namespace": "x", "name": "used"}});
-    fake.put(known::configmaps(), used);
+    let pod_metadata = json!({"namespace": "x", "name": "p", "finalizers": ["example.com/f"]});
+    fake.put(known::pods(), json!({"metadata": pod_metadata}));
+    let config_map = json!({"metadata": {"namespace": "x", "name": "used"}});
+    fake.put(known::configmaps(), config_map);
     let (tasks, client) = start(&fake, &["namespace"]);
     client
         .delete(known::namespaces(), "", "x", &DeleteOptions::default())
@@ -189,8 +197,11 @@ async fn dependents_are_deleted_or_orphaned_with_their_owner() {
         known::deployments(),
         json!({"metadata": {"namespace": "ns", "name": "d"}}),
     );
-    let set = fake.put(known::replicasets(), owned("rs", &d, "ReplicaSet"));
-    fake.put(known::pods(), owned("p", &set, "Pod"));
+    let set = fake.put(
+        known::replicasets(),
+        dependent_object("rs", &d, "ReplicaSet"),
+    );
+    fake.put(known::pods(), dependent_object("p", &set, "Pod"));
     fake.put(
         known::pods(),
         json!({"metadata": {"namespace": "ns", "name": "free"}}),
@@ -210,7 +221,7 @@ async fn dependents_are_deleted_or_orphaned_with_their_owner() {
         known::replicasets(),
         json!({"metadata": {"namespace": "ns", "name": "rs2"}}),
     );
-    fake.put(known::pods(), owned("q", &set, "Pod"));
+    fake.put(known::pods(), dependent_object("q", &set, "Pod"));
     let foreground = DeleteOptions {
         propagation_policy: Some("Foreground"),
         ..DeleteOptions::default()
@@ -231,7 +242,7 @@ async fn dependents_are_deleted_or_orphaned_with_their_owner() {
         known::replicasets(),
         json!({"metadata": {"namespace": "ns", "name": "rs3"}}),
     );
-    fake.put(known::pods(), owned("r", &set, "Pod"));
+    fake.put(known::pods(), dependent_object("r", &set, "Pod"));
     let orphan = DeleteOptions {
         propagation_policy: Some("Orphan"),
         ..DeleteOptions::default()
@@ -282,7 +293,7 @@ async fn custom_resources_are_collected_after_their_version_is_gone() {
         fake.put(definitions, definition);
         let widget = json!({"metadata": {"namespace": "ns", "name": "w"}});
         let widget = fake.put(widgets(version), widget);
-        fake.put(known::pods(), owned("p", &widget, "Pod"));
+        fake.put(known::pods(), dependent_object("p", &widget, "Pod"));
         let foreground = DeleteOptions {
             propagation_policy: Some("Foreground"),
             ..DeleteOptions::default()
@@ -301,7 +312,7 @@ async fn an_owner_in_another_namespace_is_reported_and_counts_as_absent() {
     let fake = FakeApi::default();
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "other", "name": "o"}});
     let owner = fake.put(known::configmaps(), owner);
-    fake.put(known::secrets(), owned("s", &owner, "Secret"));
+    fake.put(known::secrets(), dependent_object("s", &owner, "Secret"));
     let (tasks, _) = start(&fake, &["garbage-collector"]);
     fake.wait_for(known::secrets(), "gone", <[Value]>::is_empty)
         .await;
@@ -320,7 +331,7 @@ fn node(name: &str, ready: &str) -> Value {
 }
 
 #[tokio::test]
-async fn nodes_get_ranges_and_taints_that_evict_pods() {
+async fn nodes_get_pod_cidrs_and_taints_that_evict_pods() {
     let fake = FakeApi::default();
     let (tasks, _) = start(&fake, &["node-lifecycle", "node-ipam", "taint-eviction"]);
     fake.put(known::nodes(), node("good", "True"));
@@ -372,10 +383,11 @@ async fn nodes_get_ranges_and_taints_that_evict_pods() {
     assert_eq!(bad["spec"]["taints"].as_array().map(Vec::len), Some(2));
     bad["status"]["conditions"][0]["status"] = "True".into();
     fake.put(known::nodes(), bad);
-    let clean = |n: &[Value]| {
+    let have_no_taints = |n: &[Value]| {
         n.iter()
             .all(|n| n["spec"]["taints"].as_array().is_none_or(Vec::is_empty))
     };
-    fake.wait_for(known::nodes(), "without taints", clean).await;
+    fake.wait_for(known::nodes(), "without taints", have_no_taints)
+        .await;
     tasks.stop().await;
 }

@@ -68,8 +68,8 @@ async fn a_job_counts_each_pod_once_whenever_its_controller_is_replaced() {
     let leaders = tokio::spawn(async move {
         loop {
             let tasks = start(&fake2);
-            let seen = fake2.requests().len();
-            while fake2.requests().len() < seen + 7 {
+            let requests_before = fake2.requests().len();
+            while fake2.requests().len() < requests_before + 7 {
                 tokio::task::yield_now().await;
             }
             tasks.stop().await;
@@ -89,7 +89,7 @@ async fn a_job_counts_each_pod_once_whenever_its_controller_is_replaced() {
 }
 
 #[tokio::test]
-async fn a_job_creates_no_pod_too_many_and_is_deleted_after_its_ttl() {
+async fn a_job_creates_no_extra_pods_and_is_deleted_after_its_ttl() {
     let fake = FakeApi::default();
     let tasks = start(&fake);
     fake.put(known::jobs(), job(&json!({})));

@@ -32,7 +32,7 @@ fn resource(group: &str, plural: &str) -> &'static Resource {
 }
 
 /// A custom resource.
-fn things() -> &'static Resource {
+fn custom_things_resource() -> &'static Resource {
     let verbs = ["create", "delete", "get", "list", "patch", "watch"];
     interned::resource(Resource {
         group: "example.com",
@@ -83,9 +83,9 @@ async fn a_quota_shows_its_usage() {
         .await;
     let quota = json!({"metadata": meta("q"), "spec": {"hard": {"secrets": "5"}}, "status": {"hard": hard, "used": {"secrets": "9"}}});
     fake.put(quotas, quota);
-    let only =
+    let has_only_secrets =
         |q: &[Value]| q[0]["status"] == json!({"hard": {"secrets": "5"}, "used": {"secrets": "0"}});
-    fake.wait_for(quotas, "counted for its new limits", only)
+    fake.wait_for(quotas, "counted for its new limits", has_only_secrets)
         .await;
     tasks.stop().await;
 }
@@ -94,7 +94,7 @@ async fn a_quota_shows_its_usage() {
 async fn a_quota_counts_custom_resources_once_they_are_served() {
     let fake = FakeApi::default();
     let quotas = resource("", "resourcequotas");
-    let things = things();
+    let things = custom_things_resource();
     fake.put(things, json!({"metadata": meta("a")}));
     fake.put(things, json!({"metadata": meta("b")}));
     let hard = json!({"count/things.example.com": "5"});
@@ -106,8 +106,8 @@ async fn a_quota_counts_custom_resources_once_they_are_served() {
     let used = |n: &'static str| {
         move |q: &[Value]| q[0]["status"]["used"] == json!({"count/things.example.com": n})
     };
-    let nothing = |q: &[Value]| q[0]["status"]["used"] == json!({});
-    fake.wait_for(quotas, "no usage of an unknown resource", nothing)
+    let has_no_usage = |q: &[Value]| q[0]["status"]["used"] == json!({});
+    fake.wait_for(quotas, "no usage of an unknown resource", has_no_usage)
         .await;
     let spec = json!({
         "group": "example.com", "scope": "Namespaced", "names": {"plural": "things", "kind": "Thing"},
@@ -169,14 +169,14 @@ async fn a_budget_follows_its_pods_and_their_deployment() {
 }
 
 #[tokio::test]
-async fn endpoints_of_users_are_mirrored() {
+async fn endpoints_of_a_service_without_a_selector_are_mirrored() {
     let fake = FakeApi::default();
     let service = |selector: Value| json!({"metadata": meta("db"), "spec": {"selector": selector, "ports": [{"port": 5432}]}});
     fake.put(known::services(), service(json!({})));
     let endpoints = |ip: &str| json!({"metadata": meta("db"), "subsets": [{"addresses": [{"ip": ip}], "ports": [{"port": 5432, "protocol": "TCP"}]}]});
     fake.put(known::endpoints(), endpoints("10.0.0.1"));
     let tasks = start(&fake, "endpointslice-mirroring");
-    let has = |ip: &'static str| {
+    let has_address = |ip: &'static str| {
         move |s: &[Value]| {
             s.len() == 1
                 && s[0]["endpoints"][0]["addresses"] == json!([ip])
@@ -184,9 +184,11 @@ async fn endpoints_of_users_are_mirrored() {
         }
     };
     let slices = known::endpointslices();
-    fake.wait_for(slices, "mirrored", has("10.0.0.1")).await;
+    fake.wait_for(slices, "mirrored", has_address("10.0.0.1"))
+        .await;
     fake.put(known::endpoints(), endpoints("10.0.0.2"));
-    fake.wait_for(slices, "changed", has("10.0.0.2")).await;
+    fake.wait_for(slices, "changed", has_address("10.0.0.2"))
+        .await;
     fake.put(known::services(), service(json!({"app": "x"})));
     fake.wait_for(
         slices,
@@ -239,7 +241,7 @@ async fn a_budget_reads_the_scale_of_a_custom_resource() {
         definition,
     );
     let thing = fake.put(
-        things(),
+        custom_things_resource(),
         json!({"metadata": meta("t"), "spec": {"replicas": 2}}),
     );
     let owner = json!({"apiVersion": "example.com/v1", "kind": "Thing", "name": "t", "uid": thing["metadata"]["uid"], "controller": true});

@@ -66,7 +66,7 @@ async fn a_service_has_the_addresses_of_the_nodes_that_are_ready() {
     fake.wait_for(services, "without addresses", |s| ingress(s).is_empty())
         .await;
     tasks.stop().await;
-    assert_eq!(tasks.failed(), None);
+    assert_eq!(tasks.failure(), None);
 }
 
 #[tokio::test]
@@ -76,18 +76,18 @@ async fn an_address_of_the_pool_moves_to_another_node() {
     let ports = json!([{"protocol": "TCP", "port": 80}]);
     put_service(&fake, &json!({"type": "LoadBalancer", "ports": ports}));
     let tasks = start(&fake, Some("192.0.2.128/29"));
-    let by = |s: &[Value], node: &str| {
+    let is_announced_by = |s: &[Value], node: &str| {
         s[0]["metadata"]["annotations"]["kontiki.dev/announced-by"] == node
     };
     let services = known::services();
     fake.wait_for(services, "an address and a node", |s| {
-        ingress(s) == ["192.0.2.129"] && by(s, "n1")
+        ingress(s) == ["192.0.2.129"] && is_announced_by(s, "n1")
     })
     .await;
     put_node(&fake, "n2", "192.0.2.2", "True");
     put_node(&fake, "n1", "192.0.2.1", "Unknown");
     fake.wait_for(services, "the same address at another node", |s| {
-        ingress(s) == ["192.0.2.129"] && by(s, "n2")
+        ingress(s) == ["192.0.2.129"] && is_announced_by(s, "n2")
     })
     .await;
     tasks.stop().await;

@@ -22,7 +22,7 @@ const FAILURE_TTL_SECONDS: u32 = 5;
 /// How long an answer is kept after it has expired (RFC 8767).
 const STALE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// An answer that was used more often than this is refreshed before it expires.
-const POPULAR_USES: u32 = 3;
+const PREFETCH_HITS_THRESHOLD: u32 = 3;
 /// The refresh starts when the remaining lifetime falls to the full lifetime divided by this number.
 const REFRESH_LIFETIME_DIVISOR: u32 = 10;
 
@@ -30,8 +30,8 @@ const REFRESH_LIFETIME_DIVISOR: u32 = 10;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Question {
     pub(crate) name: Name,
-    pub(crate) kind: RecordType,
-    pub(crate) signatures: bool,
+    pub(crate) record_type: RecordType,
+    pub(crate) dnssec_ok: bool,
 }
 
 /// An answer from the cache.
@@ -59,9 +59,9 @@ impl CachedAnswer {
 
 struct Entry {
     message: Arc<Message>,
-    stored: Instant,
+    stored_at: Instant,
     expiry: Expiry,
-    uses: u32,
+    hits: u32,
     /// The number of records that the answer counts as.
     weight: usize,
 }
@@ -73,9 +73,9 @@ type Expiry = (Instant, u64);
 struct CacheState {
     entries: HashMap<Question, Entry>,
     by_expiry: BTreeMap<Expiry, Question>,
-    records: usize,
+    total_weight: usize,
     /// The number of negative answers (NXDOMAIN or no data), which CoreDNS's metrics call denials.
-    denials: usize,
+    negative_answers: usize,
     serial: u64,
 }
 
@@ -89,17 +89,17 @@ impl AnswerCache {
         let mut state = self.0.lock();
         let entry = state.entries.get_mut(question)?;
         let now = Instant::now();
-        let (age, lifetime) = (now - entry.stored, entry.expiry.0 - entry.stored);
+        let (age, lifetime) = (now - entry.stored_at, entry.expiry.0 - entry.stored_at);
         let is_stale = age >= lifetime;
         if is_stale && (is_failure(&entry.message) || age >= lifetime + STALE_MAX) {
             return None;
         }
-        entry.uses = entry.uses.saturating_add(1);
+        entry.hits = entry.hits.saturating_add(1);
         let needs_refresh = !is_stale
-            && entry.uses > POPULAR_USES
+            && entry.hits > PREFETCH_HITS_THRESHOLD
             && lifetime.saturating_sub(age) <= lifetime / REFRESH_LIFETIME_DIVISOR;
         if needs_refresh {
-            entry.uses = 0;
+            entry.hits = 0;
         }
         Some(CachedAnswer {
             message: entry.message.clone(),
@@ -129,18 +129,18 @@ impl AnswerCache {
         );
         let entry = Entry {
             message: message.clone(),
-            stored,
+            stored_at: stored,
             expiry,
-            uses: 0,
+            hits: 0,
             weight,
         };
         state.remove(&question);
-        state.records += weight;
-        state.denials += usize::from(is_negative_answer(message));
+        state.total_weight += weight;
+        state.negative_answers += usize::from(is_negative_answer(message));
         state.by_expiry.insert(expiry, question.clone());
         state.entries.insert(question, entry);
         let mut evicted = 0;
-        while state.records > RECORDS_MAX || state.is_oldest_unusable(stored) {
+        while state.total_weight > RECORDS_MAX || state.is_oldest_past_stale_limit(stored) {
             let Some((_, first)) = state.by_expiry.pop_first() else {
                 break;
             };
@@ -158,7 +158,7 @@ impl AnswerCache {
     /// The number of answers, and how many of them are negative.
     pub(crate) fn counts(&self) -> (usize, usize) {
         let state = self.0.lock();
-        (state.entries.len(), state.denials)
+        (state.entries.len(), state.negative_answers)
     }
 }
 
@@ -166,12 +166,12 @@ impl CacheState {
     fn remove(&mut self, question: &Question) {
         if let Some(old) = self.entries.remove(question) {
             self.by_expiry.remove(&old.expiry);
-            self.records -= old.weight;
-            self.denials -= usize::from(is_negative_answer(&old.message));
+            self.total_weight -= old.weight;
+            self.negative_answers -= usize::from(is_negative_answer(&old.message));
         }
     }
 
-    fn is_oldest_unusable(&self, now: Instant) -> bool {
+    fn is_oldest_past_stale_limit(&self, now: Instant) -> bool {
         let first = self.by_expiry.first_key_value();
         first.is_some_and(|((expired, _), _)| now.duration_since(*expired) >= STALE_MAX)
     }
@@ -231,8 +231,8 @@ mod tests {
     fn question(name: &str) -> Question {
         Question {
             name: Name::from_ascii(name).expect("valid"),
-            kind: RecordType::A,
-            signatures: false,
+            record_type: RecordType::A,
+            dnssec_ok: false,
         }
     }
 
@@ -248,7 +248,7 @@ mod tests {
         cache.put(question(name), &answer(name, ttl));
     }
 
-    async fn pass(seconds: u64) {
+    async fn advance_seconds(seconds: u64) {
         tokio::time::advance(Duration::from_secs(seconds)).await;
     }
 
@@ -264,20 +264,20 @@ mod tests {
                 .map(|k| (k.age_seconds, k.is_stale))
         };
         assert_eq!(cached("c."), None, "a TTL of zero is not cached");
-        pass(15).await;
+        advance_seconds(15).await;
         assert_eq!(cached("a."), Some((15, false)));
-        pass(10).await;
+        advance_seconds(10).await;
         assert_eq!(
             (cached("a."), cached("b.")),
             (Some((25, true)), Some((25, false)))
         );
-        pass(10).await;
+        advance_seconds(10).await;
         assert_eq!(
             cached("b."),
             Some((35, true)),
             "no answer lives longer than the limit"
         );
-        pass(24 * 3600).await;
+        advance_seconds(24 * 3600).await;
         assert_eq!(cached("b."), None);
         put(&cache, "d.", 20);
         assert_eq!(
@@ -293,8 +293,8 @@ mod tests {
         put(&cache, "often.", 20);
         put(&cache, "seldom.", 20);
         let needs_refresh = |name: &str| cache.get(&question(name)).expect("cached").needs_refresh;
-        assert!((0..POPULAR_USES).all(|_| !needs_refresh("often.")));
-        pass(19).await;
+        assert!((0..PREFETCH_HITS_THRESHOLD).all(|_| !needs_refresh("often.")));
+        advance_seconds(19).await;
         assert_eq!(
             (needs_refresh("often."), needs_refresh("seldom.")),
             (true, false)
@@ -312,7 +312,7 @@ mod tests {
         failure.metadata.response_code = ResponseCode::ServFail;
         let failure = Arc::new(failure);
         put(&cache, "a.", 20);
-        pass(25).await;
+        advance_seconds(25).await;
         for name in ["a.", "b."] {
             cache.put(question(name), &failure);
         }
@@ -320,7 +320,7 @@ mod tests {
         assert!(is_failure(
             &cache.get(&question("b.")).expect("cached").message
         ));
-        pass(5).await;
+        advance_seconds(5).await;
         assert!(cache.get(&question("b.")).is_none());
         cache.put(question("b."), &failure);
         assert!(
@@ -337,7 +337,11 @@ mod tests {
         }
         let state = cache.0.lock();
         assert_eq!(
-            (state.entries.len(), state.by_expiry.len(), state.records),
+            (
+                state.entries.len(),
+                state.by_expiry.len(),
+                state.total_weight
+            ),
             (RECORDS_MAX, RECORDS_MAX, RECORDS_MAX)
         );
     }

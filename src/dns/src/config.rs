@@ -17,7 +17,7 @@ pub struct DnsConfig {
     /// Resolvers that replace the ones in `resolv_conf`; empty to use the file. The cluster's settings take precedence over both.
     pub upstreams: Vec<SocketAddr>,
     /// Address ranges of pods and services: their reverse names are never forwarded.
-    pub ranges: Vec<IpNet>,
+    pub cluster_cidrs: Vec<IpNet>,
     /// The TTL of records, in seconds.
     pub ttl_seconds: u32,
     /// Where to save the caches for a start without a reachable master; `None` to disable.
@@ -34,7 +34,7 @@ impl DnsConfig {
             domain: "cluster.local".into(),
             resolv_conf: "/etc/resolv.conf".into(),
             upstreams: Vec::new(),
-            ranges: vec![net(10, 96, 12), net(10, 244, 16)],
+            cluster_cidrs: vec![net(10, 96, 12), net(10, 244, 16)],
             ttl_seconds: 30,
             state_file: None,
         }

@@ -8,12 +8,12 @@ use std::time::Duration;
 use hickory_proto::rr::Name;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
-use kontiki_base::{Clock, SystemClock, chain};
+use kontiki_base::{Clock, SystemClock, error_chain};
 use kontiki_reconcile::Client;
 use serde_json::json;
 use tokio::sync::{Notify, watch};
 
-use crate::cluster::{CONFIG_NAME, CONFIG_NAMESPACE, ClusterCache};
+use crate::cluster_cache::{CONFIG_NAME, CONFIG_NAMESPACE, ClusterCache};
 use crate::forward::Forwarder;
 use crate::forward_routes::ForwardRoutes;
 use crate::resolv_conf::ResolvConf;
@@ -43,7 +43,7 @@ pub(crate) struct Configurator {
     /// The addresses of this server, which are never used as resolvers.
     pub(crate) own_addresses: Vec<SocketAddr>,
     /// Set once the first settings have been applied.
-    pub(crate) configured: watch::Sender<bool>,
+    pub(crate) configured_sender: watch::Sender<bool>,
     /// The API client for Events about invalid settings.
     pub(crate) client: Client,
 }
@@ -73,7 +73,7 @@ impl Configurator {
             self.apply(&mut active).await;
             // `pause` becomes `CHECK_INTERVAL` when `SYNC_TIMEOUT` has passed without the ConfigMap.
             if is_synced || pause == CHECK_INTERVAL {
-                self.configured.send_replace(true);
+                self.configured_sender.send_replace(true);
             }
             tokio::select! {
                 () = changed.notified() => {}
@@ -92,7 +92,7 @@ impl Configurator {
             active.resource_version = version;
             let data = map.as_ref().map(|m| &m.data);
             let empty = Default::default();
-            match DnsSettings::read(data.unwrap_or(&empty), &self.cluster_domain) {
+            match DnsSettings::parse(data.unwrap_or(&empty), &self.cluster_domain) {
                 Ok(new) => settings = Some(new).filter(|new| *new != active.settings),
                 Err(e) => self.report_invalid(map.as_deref(), &e).await,
             }
@@ -137,7 +137,7 @@ impl Configurator {
             .await
         {
             Err(e) if !e.is_already_exists() => {
-                tracing::debug!(error = chain(&e), "an Event could not be created");
+                tracing::debug!(error = error_chain(&e), "an Event could not be created");
             }
             _ => {}
         }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::rr::Name;
-use kontiki_base::{Metrics, Tasks, chain};
+use kontiki_base::{Metrics, Tasks, error_chain};
 use kontiki_reconcile::{Api, Client};
 use tokio::sync::watch;
 
-use crate::cluster::ClusterCache;
+use crate::cluster_cache::ClusterCache;
 use crate::config::{DnsConfig, DnsError};
 use crate::configurator::{Configurator, HostResolvers};
 use crate::forward::Forwarder;
@@ -54,7 +54,7 @@ impl Dns {
         tasks: &Tasks,
         metrics: &Metrics,
     ) -> Result<Dns, DnsError> {
-        let domain = domain(&config.domain)?;
+        let domain = parse_domain(&config.domain)?;
         let mut sockets = Vec::new();
         for address in &config.listen {
             sockets.push(ListenSockets::bind(*address).await?);
@@ -77,7 +77,7 @@ impl Dns {
                 list => HostResolvers::List(list),
             },
             own_addresses: addresses.clone(),
-            configured,
+            configured_sender: configured,
             client: Client::new(api.clone(), "kontiki-dns"),
         };
         let token = tasks.token().clone();
@@ -88,8 +88,8 @@ impl Dns {
         let zone = Zone {
             domain,
             ttl_seconds: config.ttl_seconds,
-            servers: addresses.iter().map(SocketAddr::ip).collect(),
-            ranges: config.ranges,
+            server_ips: addresses.iter().map(SocketAddr::ip).collect(),
+            cluster_cidrs: config.cluster_cidrs,
         };
         let readiness = ResolverReadiness {
             is_synced,
@@ -118,12 +118,12 @@ impl Dns {
     }
 
     /// Waits until the caches are synced.
-    pub async fn synced(&self) {
-        self.cluster.synced().await;
+    pub async fn wait_for_sync(&self) {
+        self.cluster.wait_for_sync().await;
     }
 }
 
-fn domain(text: &str) -> Result<Name, DnsError> {
+fn parse_domain(text: &str) -> Result<Name, DnsError> {
     let name = Name::from_ascii(text.trim_end_matches('.')).ok();
     let fits = |n: &Name| n.num_labels() > 0 && n.len() <= DOMAIN_BYTES_MAX;
     match name.filter(fits) {
@@ -144,12 +144,12 @@ fn start_caches(
     let loaded = state_file.as_deref().map_or(Ok(false), load);
     let has_saved_state = loaded.unwrap_or_else(|e| {
         tracing::warn!(
-            error = chain(&e),
+            error = error_chain(&e),
             "the saved state of the cluster DNS cannot be used"
         );
         false
     });
-    cluster.follow(tasks, api);
+    cluster.start_watches(tasks, api);
     let (synced, is_synced) = watch::channel(false);
     let (c, token) = (cluster.clone(), tasks.token().clone());
     tasks.spawn_transient("dns-sync", async move {
@@ -158,7 +158,7 @@ fn start_caches(
         } else {
             Duration::MAX
         };
-        let syncing = tokio::time::timeout(limit, c.synced());
+        let syncing = tokio::time::timeout(limit, c.wait_for_sync());
         match token.run_until_cancelled(syncing).await {
             None => return,
             Some(Ok(())) => {}

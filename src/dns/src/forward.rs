@@ -31,7 +31,7 @@ pub(crate) enum ForwardError {
     #[error("no resolver is configured")]
     NoUpstreams,
     #[error("too many queries in flight")]
-    Busy,
+    TooManyInFlight,
     #[error("no resolver answered")]
     NoAnswer,
 }
@@ -71,22 +71,24 @@ impl Forwarder {
         let previous = std::mem::replace(&mut *self.routes.write(), Arc::new(routes));
         self.in_flight.lock().clear();
         self.cache.clear();
-        self.metrics.cache_size(self.cache.counts(), 0);
+        self.metrics.record_cache_size(self.cache.counts(), 0);
         let previous = previous.upstreams();
         for new in self.routes().upstreams() {
             if !previous.iter().any(|b| Arc::ptr_eq(b, &new)) {
-                self.monitor(&new);
+                self.start_health_checks(&new);
             }
         }
     }
 
     /// The cached answer, if it has not expired. Starts a refresh when one is due.
-    pub(crate) fn cached(self: &Arc<Self>, question: &Question) -> Option<CachedAnswer> {
+    pub(crate) fn cached_answer(self: &Arc<Self>, question: &Question) -> Option<CachedAnswer> {
         let cached = self.cache.get(question).filter(|c| !c.is_stale);
         self.metrics
-            .cache_lookup(cached.as_ref().map(|c| &*c.message));
-        if cached.as_ref().is_some_and(|c| c.needs_refresh) && self.start(question).is_ok() {
-            self.metrics.prefetched();
+            .count_cache_lookup(cached.as_ref().map(|c| &*c.message));
+        if cached.as_ref().is_some_and(|c| c.needs_refresh)
+            && self.start_or_join_query(question).is_ok()
+        {
+            self.metrics.count_prefetch();
         }
         cached
     }
@@ -100,12 +102,12 @@ impl Forwarder {
             Some(cached) if !cached.is_stale => return Ok(cached),
             stale => stale,
         };
-        let query = self.start(question);
+        let query = self.start_or_join_query(question);
         let outcome = match (query, &stale) {
             (Err(e), _) => Err(e),
             (Ok(query), None) => query.await,
             (Ok(query), Some(_)) => {
-                let limit = if self.routes().of(&question.name).is_healthy() {
+                let limit = if self.routes().route_for(&question.name).is_healthy() {
                     STALE_TIMEOUT
                 } else {
                     Duration::ZERO
@@ -116,7 +118,7 @@ impl Forwarder {
         };
         match stale {
             Some(stale) if !outcome.as_ref().is_ok_and(|m| !is_failure(m)) => {
-                self.metrics.served_stale();
+                self.metrics.count_stale_answer();
                 Ok(stale)
             }
             _ => outcome.map(CachedAnswer::fresh),
@@ -125,14 +127,17 @@ impl Forwarder {
 
     /// Starts the query, or joins an identical query in flight. The query continues after its client requests have timed out, to fill the
     /// cache.
-    fn start(self: &Arc<Self>, question: &Question) -> Result<InFlight, ForwardError> {
+    fn start_or_join_query(
+        self: &Arc<Self>,
+        question: &Question,
+    ) -> Result<InFlight, ForwardError> {
         let mut in_flight = self.in_flight.lock();
         if let Some(running) = in_flight.get(question) {
             return Ok(running.clone());
         }
         if in_flight.len() >= IN_FLIGHT_MAX {
-            self.metrics.rejected();
-            return Err(ForwardError::Busy);
+            self.metrics.count_rejected_query();
+            return Err(ForwardError::TooManyInFlight);
         }
         let (done, outcome) = oneshot::channel();
         let outcome = outcome.map(|o| o.unwrap_or(Err(ForwardError::NoAnswer)));
@@ -152,24 +157,24 @@ impl Forwarder {
 
     async fn run_query(self: &Arc<Self>, question: &Question) -> Outcome {
         let routes = self.routes();
-        let route = routes.of(&question.name);
+        let route = routes.route_for(&question.name);
         let query = self.query_upstreams(&route.upstreams, question);
         let outcome = tokio::time::timeout(QUERY_DEADLINE, query).await;
         let message = Arc::new(outcome.unwrap_or(Err(ForwardError::NoAnswer))?);
         // The answer is not cached if the routes were replaced in the meantime.
         if Arc::ptr_eq(&routes, &self.routes()) {
             let evicted = self.cache.put(question.clone(), &message);
-            self.metrics.cache_size(self.cache.counts(), evicted);
+            self.metrics.record_cache_size(self.cache.counts(), evicted);
         }
         Ok(message)
     }
 
     /// Checks a resolver's health until it responds.
-    fn monitor(&self, upstream: &Arc<Upstream>) {
+    fn start_health_checks(&self, upstream: &Arc<Upstream>) {
         let (upstream, metrics) = (Arc::downgrade(upstream), self.metrics.clone());
         let token = self.tasks.token().clone();
         self.tasks.spawn_transient("dns-check", async move {
-            let checks = Upstream::monitor(upstream, |address| {
+            let checks = Upstream::check_until_healthy(upstream, |address| {
                 metrics.count_failed_health_check(address);
             });
             token.run_until_cancelled(checks).await;

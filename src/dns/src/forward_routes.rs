@@ -15,7 +15,7 @@ use crate::upstream::{Upstream, UpstreamHealth};
 pub(crate) struct ForwardRoute {
     pub(crate) domain: Name,
     /// The domain as a label for metrics.
-    pub(crate) label: Arc<str>,
+    pub(crate) metrics_label: Arc<str>,
     /// The resolvers, in the configured order.
     pub(crate) upstreams: Vec<Arc<Upstream>>,
 }
@@ -37,7 +37,7 @@ pub(crate) struct ForwardRoutes {
     /// The route of all other names.
     default: Arc<ForwardRoute>,
     /// Names with fixed addresses, which are not forwarded.
-    pub(crate) hosts: StaticHosts,
+    pub(crate) static_hosts: StaticHosts,
 }
 
 impl Default for ForwardRoutes {
@@ -46,7 +46,7 @@ impl Default for ForwardRoutes {
         ForwardRoutes {
             stubs: Vec::new(),
             default: Arc::new(route(Name::root(), Vec::new())),
-            hosts: StaticHosts::default(),
+            static_hosts: StaticHosts::default(),
         }
     }
 }
@@ -55,16 +55,16 @@ impl ForwardRoutes {
     /// The routes for these settings and the host's resolvers. Resolvers that were in use before keep their health.
     pub(crate) fn new(
         settings: &DnsSettings,
-        host: &[SocketAddr],
+        host_resolvers: &[SocketAddr],
         previous: &ForwardRoutes,
     ) -> ForwardRoutes {
-        let mut known = previous.upstreams();
+        let mut reusable = previous.upstreams();
         let mut upstreams = |addresses: &[SocketAddr]| {
             let mut upstream_at = |address: &SocketAddr| {
-                let existing = known.iter().find(|u| u.address == *address).cloned();
+                let existing = reusable.iter().find(|u| u.address == *address).cloned();
                 existing.unwrap_or_else(|| {
                     let new = Upstream::new(*address);
-                    known.push(new.clone());
+                    reusable.push(new.clone());
                     new
                 })
             };
@@ -76,19 +76,19 @@ impl ForwardRoutes {
         }
         stubs.sort_by_key(|r| std::cmp::Reverse(r.domain.num_labels()));
         let default_addresses = if settings.upstreams.is_empty() {
-            host
+            host_resolvers
         } else {
             &settings.upstreams
         };
         ForwardRoutes {
             stubs,
             default: Arc::new(route(Name::root(), upstreams(default_addresses))),
-            hosts: settings.hosts.clone(),
+            static_hosts: settings.hosts.clone(),
         }
     }
 
     /// The route of a name.
-    pub(crate) fn of(&self, name: &Name) -> &Arc<ForwardRoute> {
+    pub(crate) fn route_for(&self, name: &Name) -> &Arc<ForwardRoute> {
         let stub = self.stubs.iter().find(|r| r.domain.zone_of(name));
         stub.unwrap_or(&self.default)
     }
@@ -141,7 +141,7 @@ impl fmt::Display for ForwardRoute {
 
 fn route(domain: Name, upstreams: Vec<Arc<Upstream>>) -> ForwardRoute {
     ForwardRoute {
-        label: domain.to_ascii().into(),
+        metrics_label: domain.to_ascii().into(),
         domain,
         upstreams,
     }
@@ -165,7 +165,7 @@ mod tests {
         let stubs = [("corp.example.", 1), ("lab.corp.example.", 2)];
         settings.stub_domains = stubs.map(|(d, a)| (name(d), vec![address(a)])).into();
         let routes = ForwardRoutes::new(&settings, &[address(9)], &ForwardRoutes::default());
-        let first = |r: &ForwardRoutes, n: &str| r.of(&name(n)).upstreams[0].address;
+        let first = |r: &ForwardRoutes, n: &str| r.route_for(&name(n)).upstreams[0].address;
         assert_eq!(first(&routes, "a.Corp.example."), address(1));
         assert_eq!(first(&routes, "a.lab.corp.example."), address(2));
         assert_eq!(first(&routes, "corporation.example."), address(9));
@@ -174,8 +174,8 @@ mod tests {
         let later = ForwardRoutes::new(&settings, &[address(9)], &routes);
         assert_eq!(first(&later, "example."), address(1));
         assert!(Arc::ptr_eq(
-            &later.of(&name("example.")).upstreams[0],
-            &routes.of(&name("corp.example.")).upstreams[0]
+            &later.route_for(&name("example.")).upstreams[0],
+            &routes.route_for(&name("corp.example.")).upstreams[0]
         ));
     }
 }

@@ -14,7 +14,7 @@
 //! - The server never queries itself, nor a resolver that forwards to it. The caller assigns its addresses to the node.
 
 mod cache;
-mod cluster;
+mod cluster_cache;
 mod config;
 mod configurator;
 mod dns;

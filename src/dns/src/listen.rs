@@ -63,11 +63,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn any_port_is_one_that_is_free_for_both_protocols() {
+    async fn port_zero_gets_a_port_that_is_free_for_both_protocols() {
         let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
         // One in a hundred ports is in use for UDP, so that some first attempts fail.
-        let take = |_| std::net::UdpSocket::bind(any_port).expect("a port");
-        let _taken: Vec<_> = (0..300).map(take).collect();
+        let bind_udp = |_| std::net::UdpSocket::bind(any_port).expect("a port");
+        let _taken: Vec<_> = (0..300).map(bind_udp).collect();
         for _ in 0..1000 {
             let sockets = ListenSockets::bind(any_port).await.expect("it listens");
             assert_eq!(sockets.udp.local_addr().expect("bound"), sockets.address);

@@ -38,7 +38,7 @@ impl DnsRequest {
     }
 
     /// The offset by which the answer's records are rotated. It is the request's ID, which clients choose at random.
-    pub(crate) fn rotation(&self) -> usize {
+    pub(crate) fn rotation_offset(&self) -> usize {
         self.message.metadata.id.into()
     }
 
@@ -51,34 +51,38 @@ impl DnsRequest {
 
 /// The result of parsing a received packet.
 #[derive(Debug)]
-pub(crate) enum Parsed {
+pub(crate) enum ParsedPacket {
     /// A request to answer.
     Request(DnsRequest),
     /// An invalid request, with the error to answer.
-    Refused(Message),
+    ErrorResponse(Message),
     /// A packet that gets no answer: it is too short, or is itself a response, and answering it could start a loop between servers.
     Ignored,
 }
 
 /// Parses a packet.
-pub(crate) fn parse(bytes: &[u8]) -> Parsed {
+pub(crate) fn parse(bytes: &[u8]) -> ParsedPacket {
     let Some(header) = bytes.get(..HEADER_BYTES) else {
-        return Parsed::Ignored;
+        return ParsedPacket::Ignored;
     };
     let is_response = header[2] & 0x80 != 0;
     if is_response {
-        return Parsed::Ignored;
+        return ParsedPacket::Ignored;
     }
     // Checked first, because the decoder allocates memory for as many questions as the header announces.
     let questions = u16::from_be_bytes([header[4], header[5]]);
     let decode = || Message::from_vec(bytes).ok();
     let Some(request) = (questions == 1).then(decode).flatten() else {
         let id = u16::from_be_bytes([header[0], header[1]]);
-        return Parsed::Refused(Message::error_msg(id, OpCode::Query, ResponseCode::FormErr));
+        return ParsedPacket::ErrorResponse(Message::error_msg(
+            id,
+            OpCode::Query,
+            ResponseCode::FormErr,
+        ));
     };
-    let refused = |code| Parsed::Refused(reply(&request, code));
+    let refused = |code| ParsedPacket::ErrorResponse(empty_response(&request, code));
     if request.metadata.message_type != MessageType::Query {
-        return Parsed::Ignored;
+        return ParsedPacket::Ignored;
     }
     if request.metadata.op_code != OpCode::Query {
         return refused(ResponseCode::NotImp);
@@ -95,11 +99,11 @@ pub(crate) fn parse(bytes: &[u8]) -> Parsed {
     if matches!(query.query_type(), RecordType::AXFR | RecordType::IXFR) {
         return refused(ResponseCode::Refused);
     }
-    Parsed::Request(DnsRequest { message: request })
+    ParsedPacket::Request(DnsRequest { message: request })
 }
 
 /// An answer without records.
-pub(crate) fn reply(request: &Message, code: ResponseCode) -> Message {
+pub(crate) fn empty_response(request: &Message, code: ResponseCode) -> Message {
     let mut message = Message::response(request.metadata.id, request.metadata.op_code);
     message.metadata.recursion_desired = request.metadata.recursion_desired;
     message.metadata.checking_disabled = request.metadata.checking_disabled;
@@ -117,7 +121,7 @@ pub(crate) fn reply(request: &Message, code: ResponseCode) -> Message {
 
 /// An authoritative answer from the cluster's zone.
 pub(crate) fn authoritative_answer(request: &DnsRequest, answer: ZoneAnswer) -> Message {
-    let mut m = reply(&request.message, answer.code);
+    let mut m = empty_response(&request.message, answer.code);
     m.metadata.authoritative = true;
     m.answers = answer.answers;
     m.authorities = answer.authorities;
@@ -128,26 +132,26 @@ pub(crate) fn authoritative_answer(request: &DnsRequest, answer: ZoneAnswer) -> 
 /// Another resolver's answer, adapted to this request.
 pub(crate) fn forwarded_answer(request: &DnsRequest, cached: &CachedAnswer) -> Message {
     let upstream = &cached.message;
-    let mut m = reply(&request.message, upstream.metadata.response_code);
+    let mut m = empty_response(&request.message, upstream.metadata.response_code);
     m.metadata.authentic_data = upstream.metadata.authentic_data;
     m.metadata.truncation = upstream.metadata.truncation;
     let name = request.query().name();
     let aged = |records: &[Record]| {
         records
             .iter()
-            .map(|r| aged(r, cached.age_seconds, name))
+            .map(|r| with_reduced_ttl(r, cached.age_seconds, name))
             .collect()
     };
     m.answers = aged(&upstream.answers);
     m.authorities = aged(&upstream.authorities);
     m.additionals = aged(&upstream.additionals);
-    rotate_addresses(&mut m.answers, request.rotation());
+    rotate_addresses(&mut m.answers, request.rotation_offset());
     m
 }
 
 /// The record with its TTL reduced by its age. The name of the question keeps the client's spelling: some clients randomize its case
 /// and reject an answer in which it differs.
-fn aged(record: &Record, age_seconds: u32, question: &Name) -> Record {
+fn with_reduced_ttl(record: &Record, age_seconds: u32, question: &Name) -> Record {
     let name = if record.name == *question {
         question
     } else {
@@ -226,7 +230,10 @@ fn emit(
     records: &[Record],
     question: Option<&Name>,
 ) -> Result<(u16, bool), ProtoError> {
-    let records: Vec<Compact<'_>> = records.iter().map(|r| Compact(r, question)).collect();
+    let records: Vec<CompressedRecord<'_>> = records
+        .iter()
+        .map(|r| CompressedRecord(r, question))
+        .collect();
     let (count, all_fit) = match encoder.emit_all(records.iter()) {
         Ok(count) => (count, true),
         Err(ProtoError::NotAllRecordsWritten { count, .. }) => (count, false),
@@ -238,11 +245,11 @@ fn emit(
 
 /// A record, and the name of the question. Most records have that name, and are then encoded with a pointer to it, without searching
 /// the names that were written before.
-struct Compact<'a>(&'a Record, Option<&'a Name>);
+struct CompressedRecord<'a>(&'a Record, Option<&'a Name>);
 
-impl BinEncodable for Compact<'_> {
+impl BinEncodable for CompressedRecord<'_> {
     fn emit(&self, encoder: &mut BinEncoder<'_>) -> Result<(), ProtoError> {
-        let Compact(record, question) = self;
+        let CompressedRecord(record, question) = self;
         if !question.is_some_and(|name| name.eq_case(&record.name)) {
             return record.emit(encoder);
         }

@@ -89,7 +89,7 @@ struct HealthLabels {
 #[derive(Clone, Debug)]
 pub(crate) struct DnsMetrics {
     requests: Family<RequestLabels, Counter>,
-    do_requests: Family<ZoneLabels, Counter>,
+    dnssec_ok_requests: Family<ZoneLabels, Counter>,
     durations: Histograms<ZoneLabels>,
     request_sizes: Histograms<SizeLabels>,
     response_sizes: Histograms<SizeLabels>,
@@ -103,7 +103,7 @@ pub(crate) struct DnsMetrics {
     cache_evictions: Family<CacheLabels, Counter>,
     proxy_durations: Histograms<ProxyLabels>,
     health_failures: Family<HealthLabels, Counter>,
-    health_broken: Counter,
+    no_healthy_upstream: Counter,
     rejects: Counter,
 }
 
@@ -112,7 +112,7 @@ pub(crate) struct DnsMetrics {
 pub(crate) struct RequestStats {
     /// The zone of the answer; `None` for an invalid request.
     pub(crate) zone: Option<Arc<str>>,
-    pub(crate) kind: Option<RecordType>,
+    pub(crate) record_type: Option<RecordType>,
     pub(crate) dnssec_ok: bool,
     pub(crate) transport: Transport,
     pub(crate) is_ipv4: bool,
@@ -147,7 +147,7 @@ impl DnsMetrics {
                 "Requests by zone, protocol, address family and type.",
                 Family::default(),
             ),
-            do_requests: registry.register(
+            dnssec_ok_requests: registry.register(
                 "coredns_dns_do_requests",
                 "Requests for DNSSEC signatures.",
                 Family::default(),
@@ -197,7 +197,7 @@ impl DnsMetrics {
                 "Failed health checks of other resolvers.",
                 Family::default(),
             ),
-            health_broken: registry.register(
+            no_healthy_upstream: registry.register(
                 "coredns_forward_healthcheck_broken",
                 "Queries while no resolver was healthy.",
                 Counter::default(),
@@ -211,7 +211,7 @@ impl DnsMetrics {
     }
 
     /// Counts a request and its answer.
-    pub(crate) fn answered(&self, stats: &RequestStats) {
+    pub(crate) fn record_request(&self, stats: &RequestStats) {
         let server = SERVER;
         let zone = stats.zone.clone().unwrap_or_else(|| DROPPED.into());
         let proto = match stats.transport {
@@ -223,7 +223,7 @@ impl DnsMetrics {
             zone: zone.clone(),
         };
         if stats.dnssec_ok {
-            self.do_requests.get_or_create(&zone_labels).inc();
+            self.dnssec_ok_requests.get_or_create(&zone_labels).inc();
         }
         let elapsed = stats.started.elapsed().as_secs_f64();
         self.durations.get_or_create(&zone_labels).observe(elapsed);
@@ -245,7 +245,7 @@ impl DnsMetrics {
             zone: zone.clone(),
             proto,
             family: if stats.is_ipv4 { "1" } else { "2" },
-            r#type: stats.kind.map_or("other", type_name),
+            r#type: stats.record_type.map_or("other", type_name),
         };
         self.requests.get_or_create(&labels).inc();
         let rcode = code_name(stats.code);
@@ -258,7 +258,7 @@ impl DnsMetrics {
     }
 
     /// Counts a lookup in the cache and its result.
-    pub(crate) fn cache_lookup(&self, found: Option<&Message>) {
+    pub(crate) fn count_cache_lookup(&self, found: Option<&Message>) {
         let labels = CacheLabels { server: SERVER };
         self.cache_requests.get_or_create(&labels).inc();
         match found {
@@ -273,7 +273,7 @@ impl DnsMetrics {
     }
 
     /// Sets the total and the negative number of cached answers, and counts evictions.
-    pub(crate) fn cache_size(&self, (total, denials): (usize, usize), evicted: usize) {
+    pub(crate) fn record_cache_size(&self, (total, denials): (usize, usize), evicted: usize) {
         let labels = CacheLabels { server: SERVER };
         let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
         for (is_negative_answer, n) in [(false, total - denials), (true, denials)] {
@@ -288,12 +288,12 @@ impl DnsMetrics {
         }
     }
 
-    pub(crate) fn prefetched(&self) {
+    pub(crate) fn count_prefetch(&self) {
         let labels = CacheLabels { server: SERVER };
         self.cache_prefetch.get_or_create(&labels).inc();
     }
 
-    pub(crate) fn served_stale(&self) {
+    pub(crate) fn count_stale_answer(&self) {
         let labels = CacheLabels { server: SERVER };
         self.cache_served_stale.get_or_create(&labels).inc();
     }
@@ -323,10 +323,10 @@ impl DnsMetrics {
     }
 
     pub(crate) fn count_no_healthy_upstream(&self) {
-        self.health_broken.inc();
+        self.no_healthy_upstream.inc();
     }
 
-    pub(crate) fn rejected(&self) {
+    pub(crate) fn count_rejected_query(&self) {
         self.rejects.inc();
     }
 }

@@ -10,7 +10,7 @@ use hickory_proto::rr::rdata::{CNAME, NS, PTR, SOA, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use ipnet::IpNet;
 
-use crate::cluster::{ClusterCache, ip_from_label};
+use crate::cluster_cache::{ClusterCache, ip_from_label};
 use crate::views::ServiceView;
 
 /// The version of the Kubernetes DNS specification.
@@ -27,16 +27,16 @@ pub(crate) struct Zone {
     pub(crate) domain: Name,
     pub(crate) ttl_seconds: u32,
     /// The addresses of the DNS server.
-    pub(crate) servers: Vec<IpAddr>,
+    pub(crate) server_ips: Vec<IpAddr>,
     /// The address ranges of pods and services, whose reverse zones belong to the cluster.
-    pub(crate) ranges: Vec<IpNet>,
+    pub(crate) cluster_cidrs: Vec<IpNet>,
 }
 
 /// A question and the order and limit of its answer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RecordQuery<'a> {
     pub(crate) name: &'a Name,
-    pub(crate) kind: RecordType,
+    pub(crate) record_type: RecordType,
     /// By how many places the records are rotated. Clients take the first one, so it should vary.
     pub(crate) rotation: usize,
     /// The maximum number of records in the answer.
@@ -77,47 +77,53 @@ enum ZoneLookup {
 
 impl Zone {
     /// Whether the cluster is authoritative for the name.
-    pub(crate) fn covers(&self, name: &Name) -> bool {
-        self.domain.zone_of(name) || reverse(name).is_some_and(|ip| self.is_own_range(ip))
+    pub(crate) fn is_authoritative_for(&self, name: &Name) -> bool {
+        self.domain.zone_of(name)
+            || ip_of_reverse_name(name).is_some_and(|ip| self.is_in_cluster_cidrs(ip))
     }
 
-    fn is_own_range(&self, ip: IpAddr) -> bool {
-        self.ranges.iter().any(|r| r.contains(&ip))
+    fn is_in_cluster_cidrs(&self, ip: IpAddr) -> bool {
+        self.cluster_cidrs.iter().any(|r| r.contains(&ip))
     }
 
     /// Answers a question from the caches.
     pub(crate) fn answer(&self, cluster: &ClusterCache, query: &RecordQuery<'_>) -> LookupResult {
         if self.domain.zone_of(query.name) {
-            return LookupResult::Authoritative(self.forward(cluster, query));
+            return LookupResult::Authoritative(self.answer_forward_lookup(cluster, query));
         }
-        let Some(ip) = reverse(query.name) else {
+        let Some(ip) = ip_of_reverse_name(query.name) else {
             return LookupResult::NotInZone;
         };
-        let names = self.names_of(cluster, ip);
+        let names = self.ptr_names(cluster, ip);
         let found = match names.is_empty() {
-            true if self.is_own_range(ip) => ZoneLookup::NotFound,
+            true if self.is_in_cluster_cidrs(ip) => ZoneLookup::NotFound,
             true => return LookupResult::NotInZone,
             false => ZoneLookup::Data(names.into_iter().map(|n| RData::PTR(PTR(n))).collect()),
         };
         // The last two labels: `in-addr.arpa` or `ip6.arpa`.
-        LookupResult::Authoritative(self.finish(query.name, &query.name.trim_to(2), query, found))
+        LookupResult::Authoritative(self.build_answer(
+            query.name,
+            &query.name.trim_to(2),
+            query,
+            found,
+        ))
     }
 
     /// Answers a forward lookup (a name at or below the domain, as opposed to a reverse name), following aliases within the cluster.
-    fn forward(&self, cluster: &ClusterCache, query: &RecordQuery<'_>) -> ZoneAnswer {
+    fn answer_forward_lookup(&self, cluster: &ClusterCache, query: &RecordQuery<'_>) -> ZoneAnswer {
         let mut aliases = Vec::new();
         let mut name = query.name.clone();
         while aliases.len() < ALIASES_MAX {
             let target = match self.find(cluster, &name, query) {
                 ZoneLookup::Alias(target) => target,
                 found => {
-                    let mut answer = self.finish(&name, &self.domain, query, found);
+                    let mut answer = self.build_answer(&name, &self.domain, query, found);
                     answer.answers.splice(0..0, aliases);
                     return answer;
                 }
             };
             aliases.push(self.record(&name, RData::CNAME(CNAME(target.clone()))));
-            let wants_alias = matches!(query.kind, RecordType::CNAME | RecordType::ANY);
+            let wants_alias = matches!(query.record_type, RecordType::CNAME | RecordType::ANY);
             if wants_alias || !self.domain.zone_of(&target) {
                 return ZoneAnswer {
                     answers: aliases,
@@ -146,7 +152,7 @@ impl Zone {
             }
             ["svc" | "pod" | "dns"] => ZoneLookup::Data(Vec::new()),
             ["ns", "dns"] => {
-                ZoneLookup::Data(self.servers.iter().map(|ip| RData::from(*ip)).collect())
+                ZoneLookup::Data(self.server_ips.iter().map(|ip| RData::from(*ip)).collect())
             }
             [ns, "svc" | "pod"] if cluster.has_namespace(ns) => ZoneLookup::Data(Vec::new()),
             [address, ns, "pod"] if cluster.has_namespace(ns) => match ip_from_label(address) {
@@ -163,12 +169,12 @@ impl Zone {
 
     fn apex(&self) -> ZoneLookup {
         let server = self.server_name();
-        let addresses = self.servers.iter().map(|ip| (server.clone(), *ip));
+        let addresses = self.server_ips.iter().map(|ip| (server.clone(), *ip));
         let addresses = addresses.collect();
         ZoneLookup::WithAddresses(vec![self.soa(), RData::NS(NS(server))], addresses)
     }
 
-    fn names_of(&self, cluster: &ClusterCache, ip: IpAddr) -> Vec<Name> {
+    fn ptr_names(&self, cluster: &ClusterCache, ip: IpAddr) -> Vec<Name> {
         if let Some(s) = cluster.service_by_ip(ip) {
             return self.service_name(&s).into_iter().collect();
         }
@@ -213,7 +219,7 @@ impl Zone {
     }
 
     /// Filters the data by the queried type. A negative answer gets the SOA record with its TTL.
-    fn finish(
+    fn build_answer(
         &self,
         name: &Name,
         origin: &Name,
@@ -229,8 +235,10 @@ impl Zone {
                 (ResponseCode::NoError, data, Vec::new())
             }
         };
-        let wanted = |d: &RData| query.kind == RecordType::ANY || d.record_type() == query.kind;
-        let data = data.into_iter().filter(wanted);
+        let has_queried_type = |d: &RData| {
+            query.record_type == RecordType::ANY || d.record_type() == query.record_type
+        };
+        let data = data.into_iter().filter(has_queried_type);
         let mut answer = ZoneAnswer {
             code,
             answers: data.map(|d| self.record(name, d)).collect(),
@@ -239,7 +247,7 @@ impl Zone {
         if answer.answers.is_empty() {
             let soa = Record::from_rdata(origin.clone(), NEGATIVE_TTL_SECONDS, self.soa());
             answer.authorities.push(soa);
-        } else if matches!(query.kind, RecordType::SRV | RecordType::NS) {
+        } else if matches!(query.record_type, RecordType::SRV | RecordType::NS) {
             let pairs = addresses.into_iter();
             answer.additionals = pairs
                 .map(|(n, ip)| self.record(&n, RData::from(ip)))
@@ -263,7 +271,7 @@ fn labels_below<'a>(name: &'a Name, domain: &Name) -> Option<Vec<&'a str>> {
 }
 
 /// The address of a reverse name, such as `1.2.0.192.in-addr.arpa.`.
-pub(crate) fn reverse(name: &Name) -> Option<IpAddr> {
+pub(crate) fn ip_of_reverse_name(name: &Name) -> Option<IpAddr> {
     let net = name.parse_arpa_name().ok()?;
     (net.prefix_len() == net.max_prefix_len()).then(|| net.addr())
 }

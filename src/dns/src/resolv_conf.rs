@@ -11,19 +11,19 @@ const DNS_PORT: u16 = 53;
 /// The default file.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The file in which systemd-resolved lists its upstream resolvers.
-const RESOLV_CONF_OF_RESOLVED: &str = "/run/systemd/resolve/resolv.conf";
+const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 
 /// The file with resolvers that pods can reach: `/etc/resolv.conf`, or systemd-resolved's file where the former has only loopback
 /// addresses.
 pub fn resolv_conf() -> PathBuf {
     let resolvers = |path| parse(&std::fs::read_to_string(path).unwrap_or_default());
-    choose(&resolvers(RESOLV_CONF), &resolvers(RESOLV_CONF_OF_RESOLVED)).into()
+    choose_file(&resolvers(RESOLV_CONF), &resolvers(SYSTEMD_RESOLV_CONF)).into()
 }
 
-fn choose(etc_resolvers: &[SocketAddr], systemd_resolvers: &[SocketAddr]) -> &'static str {
+fn choose_file(etc_resolvers: &[SocketAddr], systemd_resolvers: &[SocketAddr]) -> &'static str {
     let is_local = |all: &[SocketAddr]| all.iter().all(|a| a.ip().is_loopback());
     if is_local(etc_resolvers) && !is_local(systemd_resolvers) {
-        RESOLV_CONF_OF_RESOLVED
+        SYSTEMD_RESOLV_CONF
     } else {
         RESOLV_CONF
     }
@@ -109,12 +109,12 @@ mod tests {
         let stub = [SocketAddr::from(([127, 0, 0, 53], 53))];
         let real = [SocketAddr::from(([192, 0, 2, 1], 53))];
         for (etc_resolvers, systemd_resolvers, expected) in [
-            (&stub[..], &real[..], RESOLV_CONF_OF_RESOLVED),
-            (&[], &real, RESOLV_CONF_OF_RESOLVED),
+            (&stub[..], &real[..], SYSTEMD_RESOLV_CONF),
+            (&[], &real, SYSTEMD_RESOLV_CONF),
             (&stub, &[], RESOLV_CONF),
             (&real, &real, RESOLV_CONF),
         ] {
-            assert_eq!(choose(etc_resolvers, systemd_resolvers), expected);
+            assert_eq!(choose_file(etc_resolvers, systemd_resolvers), expected);
         }
     }
 

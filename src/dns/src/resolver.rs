@@ -8,7 +8,7 @@ use hickory_proto::rr::{Name, RData, Record};
 use tokio::sync::watch;
 
 use crate::cache::{CachedAnswer, Question};
-use crate::cluster::ClusterCache;
+use crate::cluster_cache::ClusterCache;
 use crate::forward::{ForwardError, Forwarder};
 use crate::message::{self, DnsRequest};
 use crate::records::{LookupResult, RecordQuery, Zone, ZoneAnswer};
@@ -53,15 +53,19 @@ impl Resolver {
 
     /// The zone of a name, as a label for metrics.
     pub(crate) fn zone_label(&self, name: &Name) -> Arc<str> {
-        if self.zone.covers(name) {
+        if self.zone.is_authoritative_for(name) {
             self.zone_label.clone()
         } else {
-            self.forwarder.routes().of(name).label.clone()
+            self.forwarder
+                .routes()
+                .route_for(name)
+                .metrics_label
+                .clone()
         }
     }
 
     fn readiness_for(&self, name: &Name) -> &watch::Receiver<bool> {
-        if self.zone.covers(name) {
+        if self.zone.is_authoritative_for(name) {
             &self.readiness.is_synced
         } else {
             &self.readiness.is_configured
@@ -72,7 +76,10 @@ impl Resolver {
     pub(crate) fn try_answer(&self, request: &DnsRequest, limit_bytes: u16) -> Option<Message> {
         let name = request.query().name();
         if upstream::is_health_check_name(name) && self.forwarder.routes().detect_loop(name) {
-            return Some(message::reply(&request.message, ResponseCode::Refused));
+            return Some(message::empty_response(
+                &request.message,
+                ResponseCode::Refused,
+            ));
         }
         if !*self.readiness_for(name).borrow() {
             return None;
@@ -87,7 +94,7 @@ impl Resolver {
             LookupResult::Authoritative(_) => None,
             LookupResult::NotInZone => {
                 let static_hit = self.static_answer(request, name);
-                let cached = || self.forwarder.cached(&question(request, name));
+                let cached = || self.forwarder.cached_answer(&question(request, name));
                 Some(message::forwarded_answer(
                     request,
                     &static_hit.or_else(cached)?,
@@ -102,7 +109,7 @@ impl Resolver {
         let mut ready = self.readiness_for(name).clone();
         let waiting = async { ready.wait_for(|r| *r).await.is_ok() };
         if !matches!(tokio::time::timeout(READY_TIMEOUT, waiting).await, Ok(true)) {
-            return message::reply(&request.message, ResponseCode::ServFail);
+            return message::empty_response(&request.message, ResponseCode::ServFail);
         }
         match self
             .zone
@@ -114,7 +121,7 @@ impl Resolver {
             },
             LookupResult::NotInZone => match self.forward(request, name).await {
                 Ok(answer) => message::forwarded_answer(request, &answer),
-                Err(_) => message::reply(&request.message, ResponseCode::ServFail),
+                Err(_) => message::empty_response(&request.message, ResponseCode::ServFail),
             },
         }
     }
@@ -156,10 +163,10 @@ impl Resolver {
         let data = self
             .forwarder
             .routes()
-            .hosts
+            .static_hosts
             .find(name, request.query().query_type())?;
         let record = |d: RData| Record::from_rdata(name.clone(), self.zone.ttl_seconds, d);
-        let mut m = message::reply(&request.message, ResponseCode::NoError);
+        let mut m = message::empty_response(&request.message, ResponseCode::NoError);
         m.answers = data.into_iter().map(record).collect();
         Some(CachedAnswer::fresh(m.into()))
     }
@@ -168,8 +175,8 @@ impl Resolver {
 fn record_query(request: &DnsRequest, limit_bytes: u16) -> RecordQuery<'_> {
     RecordQuery {
         name: request.query().name(),
-        kind: request.query().query_type(),
-        rotation: request.rotation(),
+        record_type: request.query().query_type(),
+        rotation: request.rotation_offset(),
         records_max: message::records_max(limit_bytes),
     }
 }
@@ -177,7 +184,7 @@ fn record_query(request: &DnsRequest, limit_bytes: u16) -> RecordQuery<'_> {
 fn question(request: &DnsRequest, name: &Name) -> Question {
     Question {
         name: name.to_lowercase(),
-        kind: request.query().query_type(),
-        signatures: request.dnssec_ok(),
+        record_type: request.query().query_type(),
+        dnssec_ok: request.dnssec_ok(),
     }
 }

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_base::{CancellationToken, chain};
+use kontiki_base::{CancellationToken, error_chain};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
-use crate::cluster::ClusterCache;
+use crate::cluster_cache::ClusterCache;
 use crate::views::{ConfigMapView, EndpointSliceView, NamespaceView, ServiceView};
 
 /// The version of the file format. Files of other versions are ignored.
@@ -129,7 +129,11 @@ fn file_error<'a>(
 
 /// Once the caches are synced, saves them after changes, and one last time when the token is cancelled.
 pub(crate) async fn run(path: PathBuf, cluster: ClusterCache, token: CancellationToken) {
-    if token.run_until_cancelled(cluster.synced()).await.is_none() {
+    if token
+        .run_until_cancelled(cluster.wait_for_sync())
+        .await
+        .is_none()
+    {
         return;
     }
     let changed = Arc::new(Notify::new());
@@ -162,7 +166,7 @@ async fn write(path: &Path, cluster: &ClusterCache) {
     let written = tokio::task::spawn_blocking(move || save(&path, &cluster)).await;
     if let Ok(Err(e)) = written {
         tracing::warn!(
-            error = chain(&e),
+            error = error_chain(&e),
             "the state of the cluster DNS cannot be saved for the next start"
         );
     }

@@ -22,7 +22,7 @@ pub(crate) struct Server {
     metrics: DnsMetrics,
     tasks: Tasks,
     /// Limits the UDP requests that wait for other resolvers.
-    waiting: Arc<Semaphore>,
+    waiting_udp_permits: Arc<Semaphore>,
     connections: tcp::Connections,
 }
 
@@ -32,7 +32,7 @@ struct IncomingRequest {
     peer: SocketAddr,
     transport: Transport,
     bytes: usize,
-    at: Instant,
+    received_at: Instant,
 }
 
 impl IncomingRequest {
@@ -41,7 +41,7 @@ impl IncomingRequest {
             peer,
             transport,
             bytes: request.len(),
-            at: Instant::now(),
+            received_at: Instant::now(),
         }
     }
 }
@@ -52,13 +52,13 @@ impl Server {
             resolver,
             metrics,
             tasks,
-            waiting: Arc::new(Semaphore::new(udp::WAITING_MAX)),
+            waiting_udp_permits: Arc::new(Semaphore::new(udp::WAITING_MAX)),
             connections: tcp::Connections::default(),
         })
     }
 
     /// Encodes an answer and counts it in the metrics. `request` is missing if the request was invalid.
-    fn encode(
+    fn encode_and_count(
         &self,
         incoming: &IncomingRequest,
         request: Option<&DnsRequest>,
@@ -72,16 +72,16 @@ impl Server {
                 return None;
             }
         };
-        self.metrics.answered(&RequestStats {
+        self.metrics.record_request(&RequestStats {
             zone: request.map(|r| self.resolver.zone_label(r.query().name())),
-            kind: request.map(|r| r.query().query_type()),
+            record_type: request.map(|r| r.query().query_type()),
             dnssec_ok: request.is_some_and(DnsRequest::dnssec_ok),
             transport: incoming.transport,
             is_ipv4: incoming.peer.is_ipv4(),
             request_bytes: incoming.bytes,
             response_bytes: bytes.len(),
             code: answer.metadata.response_code,
-            started: incoming.at,
+            started: incoming.received_at,
         });
         Some(bytes)
     }

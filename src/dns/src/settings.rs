@@ -36,7 +36,7 @@ pub(crate) enum SettingsError {
     #[error(
         "{0:?} is not a known key; valid keys are {STUB_DOMAINS}, {UPSTREAM_NAMESERVERS} and {HOSTS}"
     )]
-    Key(String),
+    UnknownKey(String),
     #[error("{key} cannot be read ({error}); expected JSON like {example}")]
     Json {
         key: &'static str,
@@ -50,16 +50,16 @@ pub(crate) enum SettingsError {
     #[error("{STUB_DOMAINS}: {0:?} is not a domain")]
     Domain(String),
     #[error("{STUB_DOMAINS}: {0} is answered by the cluster itself")]
-    OwnDomain(Name),
+    InClusterDomain(Name),
     #[error("{key}: give {what} between one and {RESOLVERS_MAX} resolvers")]
-    Count { key: &'static str, what: String },
+    ResolverCount { key: &'static str, what: String },
     #[error("{HOSTS}: {0}")]
     StaticHosts(#[from] HostsError),
 }
 
 impl DnsSettings {
     /// Parses the data of the ConfigMap. Names in the cluster's domain are rejected.
-    pub(crate) fn read(
+    pub(crate) fn parse(
         data: &BTreeMap<String, String>,
         cluster_domain: &Name,
     ) -> Result<DnsSettings, SettingsError> {
@@ -71,8 +71,8 @@ impl DnsSettings {
                     let list: Vec<String> = json(UPSTREAM_NAMESERVERS, text, r#"["192.0.2.53"]"#)?;
                     settings.upstreams = resolvers(UPSTREAM_NAMESERVERS, "it", &list)?;
                 }
-                HOSTS => settings.hosts = StaticHosts::read(text, cluster_domain)?,
-                other => return Err(SettingsError::Key(other.to_owned())),
+                HOSTS => settings.hosts = StaticHosts::parse(text, cluster_domain)?,
+                other => return Err(SettingsError::UnknownKey(other.to_owned())),
             }
         }
         Ok(settings)
@@ -93,7 +93,7 @@ fn stub_domains(
         };
         let name = fully_qualified(name.to_lowercase());
         if cluster_domain.zone_of(&name) {
-            return Err(SettingsError::OwnDomain(name));
+            return Err(SettingsError::InClusterDomain(name));
         }
         found.insert(name, resolvers(STUB_DOMAINS, &domain, &list)?);
     }
@@ -118,7 +118,7 @@ fn resolvers(
     list: &[String],
 ) -> Result<Vec<SocketAddr>, SettingsError> {
     if list.is_empty() || list.len() > RESOLVERS_MAX {
-        return Err(SettingsError::Count {
+        return Err(SettingsError::ResolverCount {
             key,
             what: what.to_owned(),
         });
@@ -145,7 +145,7 @@ mod tests {
     fn read(data: &[(&str, &str)]) -> Result<DnsSettings, String> {
         let data = data.iter().map(|(k, v)| ((*k).into(), (*v).into()));
         let domain = Name::from_ascii("cluster.local.").expect("valid");
-        DnsSettings::read(&data.collect(), &domain).map_err(|e| e.to_string())
+        DnsSettings::parse(&data.collect(), &domain).map_err(|e| e.to_string())
     }
 
     #[test]
@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn errors_say_what_is_valid() {
-        for (key, text, said) in [
+        for (key, text, expected) in [
             ("stubDomain", "{}", "valid keys are stubDomains"),
             (
                 "stubDomains",
@@ -199,7 +199,7 @@ mod tests {
             ("hosts", "192.0.2.1", "hosts: line 1"),
         ] {
             let error = read(&[(key, text)]).expect_err(text);
-            assert!(error.contains(said), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use hickory_proto::rr::rdata::PTR;
 use hickory_proto::rr::{Name, RData, RecordType};
 
-use crate::records::{fully_qualified, reverse};
+use crate::records::{fully_qualified, ip_of_reverse_name};
 
 /// Names with fixed addresses, and addresses with their names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,29 +20,35 @@ pub(crate) struct StaticHosts {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum HostsError {
     #[error("line {0} is not an address with names, like 192.0.2.7 db.corp.example")]
-    Line(usize),
+    InvalidLine(usize),
     #[error("line {0}: names in {1} are answered by the cluster itself")]
-    OwnDomain(usize, Name),
+    InClusterDomain(usize, Name),
 }
 
 impl StaticHosts {
     /// Parses lines of an address and its names.
-    pub(crate) fn read(text: &str, cluster_domain: &Name) -> Result<StaticHosts, HostsError> {
+    pub(crate) fn parse(text: &str, cluster_domain: &Name) -> Result<StaticHosts, HostsError> {
         let mut hosts = StaticHosts::default();
         for (line_number, line) in (1..).zip(text.lines()) {
             let line = line.split('#').next().unwrap_or_default();
             let mut words = line.split_whitespace();
             let Some(first) = words.next() else { continue };
-            let ip: IpAddr = first.parse().map_err(|_| HostsError::Line(line_number))?;
+            let ip: IpAddr = first
+                .parse()
+                .map_err(|_| HostsError::InvalidLine(line_number))?;
             let mut names = words.peekable();
             if names.peek().is_none() {
-                return Err(HostsError::Line(line_number));
+                return Err(HostsError::InvalidLine(line_number));
             }
             for name in names {
-                let name = Name::from_ascii(name).map_err(|_| HostsError::Line(line_number))?;
+                let name =
+                    Name::from_ascii(name).map_err(|_| HostsError::InvalidLine(line_number))?;
                 let name = fully_qualified(name.to_lowercase());
                 if cluster_domain.zone_of(&name) {
-                    return Err(HostsError::OwnDomain(line_number, cluster_domain.clone()));
+                    return Err(HostsError::InClusterDomain(
+                        line_number,
+                        cluster_domain.clone(),
+                    ));
                 }
                 hosts.names.entry(ip).or_insert_with(|| name.clone());
                 hosts.addresses.entry(name).or_default().push(ip);
@@ -64,7 +70,7 @@ impl StaticHosts {
                 Some(of_family.map(|ip| RData::from(*ip)).collect())
             }
             RecordType::PTR => {
-                let name = self.names.get(&reverse(name)?)?;
+                let name = self.names.get(&ip_of_reverse_name(name)?)?;
                 Some(vec![RData::PTR(PTR(name.clone()))])
             }
             _ => None,
@@ -77,7 +83,7 @@ mod tests {
     use super::*;
 
     fn read(text: &str) -> Result<StaticHosts, HostsError> {
-        StaticHosts::read(text, &Name::from_ascii("cluster.local.").expect("valid"))
+        StaticHosts::parse(text, &Name::from_ascii("cluster.local.").expect("valid"))
     }
 
     #[test]
@@ -106,9 +112,12 @@ mod tests {
     #[test]
     fn errors_have_the_line_number() {
         for (text, line) in [("192.0.2.1", 1), ("\nx y", 2), ("192.0.2.1 a..b", 1)] {
-            assert_eq!(read(text), Err(HostsError::Line(line)), "{text}");
+            assert_eq!(read(text), Err(HostsError::InvalidLine(line)), "{text}");
         }
-        let own = read("192.0.2.1 a.cluster.local");
-        assert!(matches!(own, Err(HostsError::OwnDomain(1, _))), "{own:?}");
+        let in_cluster_domain = read("192.0.2.1 a.cluster.local");
+        assert!(
+            matches!(in_cluster_domain, Err(HostsError::InClusterDomain(1, _))),
+            "{in_cluster_domain:?}"
+        );
     }
 }

@@ -20,7 +20,7 @@ use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 use tokio::net::UdpSocket;
 
-use crate::cluster::ClusterCache;
+use crate::cluster_cache::ClusterCache;
 use crate::records::{LookupResult, RecordQuery, Zone, ZoneAnswer};
 use crate::{Dns, DnsConfig};
 
@@ -48,7 +48,7 @@ struct TestObjects {
 }
 
 impl TestObjects {
-    fn cluster(&self) -> ClusterCache {
+    fn to_cache(&self) -> ClusterCache {
         fn insert<V: kontiki_reconcile::View>(
             into: &kontiki_reconcile::Informer<V>,
             all: &[Value],
@@ -64,7 +64,7 @@ impl TestObjects {
         c
     }
 
-    fn api(&self) -> FakeApi {
+    fn to_fake_api(&self) -> FakeApi {
         let api = FakeApi::default();
         api.put(
             known::namespaces(),
@@ -82,7 +82,7 @@ impl TestObjects {
 
 /// Four Services: `nginx` with a cluster IP, the headless `db` with two ready endpoints and one unready endpoint, the headless `empty`
 /// without endpoints, and the ExternalName `away`.
-fn objects() -> TestObjects {
+fn sample_objects() -> TestObjects {
     let port = json!([{"name": "sql", "protocol": "TCP", "port": 5432}]);
     TestObjects {
         services: vec![
@@ -113,8 +113,8 @@ fn zone() -> Zone {
     Zone {
         domain: name("cluster.local."),
         ttl_seconds: 30,
-        servers: vec![IpAddr::from([10, 96, 0, 10])],
-        ranges: ["10.96.0.0/12", "10.244.0.0/16"]
+        server_ips: vec![IpAddr::from([10, 96, 0, 10])],
+        cluster_cidrs: ["10.96.0.0/12", "10.244.0.0/16"]
             .map(|r| r.parse().expect("valid"))
             .into(),
     }
@@ -123,14 +123,14 @@ fn zone() -> Zone {
 fn lookup(cluster: &ClusterCache, name: &Name, kind: RecordType) -> LookupResult {
     let query = RecordQuery {
         name,
-        kind,
+        record_type: kind,
         rotation: 0,
         records_max: 100,
     };
     zone().answer(cluster, &query)
 }
 
-fn ask(cluster: &ClusterCache, text: &str, kind: RecordType) -> ZoneAnswer {
+fn zone_answer(cluster: &ClusterCache, text: &str, kind: RecordType) -> ZoneAnswer {
     match lookup(cluster, &name(text), kind) {
         LookupResult::Authoritative(a) => a,
         LookupResult::NotInZone => panic!("{text} is in the zone"),
@@ -138,7 +138,7 @@ fn ask(cluster: &ClusterCache, text: &str, kind: RecordType) -> ZoneAnswer {
 }
 
 /// Records as text: name and data.
-fn data(records: &[Record]) -> Vec<String> {
+fn record_texts(records: &[Record]) -> Vec<String> {
     let text = |r: &Record| format!("{} {}", r.name, r.data);
     records.iter().map(text).collect()
 }
@@ -163,7 +163,7 @@ impl TestServer {
     async fn start(upstreams: Vec<SocketAddr>) -> TestServer {
         let mut config = config();
         config.upstreams = upstreams;
-        TestServer::start_with(config, objects().api()).await
+        TestServer::start_with(config, sample_objects().to_fake_api()).await
     }
 
     async fn start_with(config: DnsConfig, api: FakeApi) -> TestServer {
@@ -184,17 +184,17 @@ impl TestServer {
     }
 
     async fn query(&self, name: &str, kind: RecordType) -> Message {
-        over_udp(self.address(), &request(name, kind)).await
+        query_over_udp(self.address(), &request(name, kind)).await
     }
 
     /// The A records of a name, as text.
-    async fn lookup(&self, name: &str) -> Vec<String> {
-        data(&self.query(name, RecordType::A).await.answers)
+    async fn lookup_a_records(&self, name: &str) -> Vec<String> {
+        record_texts(&self.query(name, RecordType::A).await.answers)
     }
 
     async fn stop(self) {
         self.tasks.stop().await;
-        assert_eq!(self.tasks.failed(), None);
+        assert_eq!(self.tasks.failure(), None);
     }
 }
 
@@ -204,7 +204,7 @@ fn config() -> DnsConfig {
     config
 }
 
-async fn send(server: SocketAddr, bytes: &[u8]) -> Message {
+async fn exchange_bytes(server: SocketAddr, bytes: &[u8]) -> Message {
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
     socket.send_to(bytes, server).await.expect("sent");
     let mut buffer = vec![0; 65535];
@@ -213,8 +213,8 @@ async fn send(server: SocketAddr, bytes: &[u8]) -> Message {
     Message::from_vec(&buffer[..n]).expect("an answer")
 }
 
-async fn over_udp(server: SocketAddr, message: &Message) -> Message {
-    let answer = send(server, &message.to_vec().expect("encodes")).await;
+async fn query_over_udp(server: SocketAddr, message: &Message) -> Message {
+    let answer = exchange_bytes(server, &message.to_vec().expect("encodes")).await;
     assert_eq!(answer.metadata.id, message.metadata.id);
     answer
 }
@@ -230,6 +230,6 @@ async fn eventually<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut(
     assert!(result.is_ok(), "{what}: not in time");
 }
 
-fn code(message: &Message) -> ResponseCode {
+fn response_code(message: &Message) -> ResponseCode {
     message.metadata.response_code
 }

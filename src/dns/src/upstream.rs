@@ -40,7 +40,7 @@ pub(crate) enum UpstreamError {
     #[error("it answered {0}")]
     Refused(ResponseCode),
     #[error("it did not answer in time")]
-    Silent,
+    Timeout,
     #[error("the question cannot be written, or the answer cannot be read")]
     Malformed,
 }
@@ -53,7 +53,7 @@ pub(crate) enum UpstreamHealth {
     /// The resolver does not answer.
     Down,
     /// The resolver forwards queries back to this server.
-    Loops,
+    Looping,
 }
 
 /// A resolver and its health.
@@ -66,7 +66,7 @@ pub(crate) struct Upstream {
     has_looped: AtomicBool,
     health: Mutex<UpstreamHealth>,
     /// Whether a task is checking the resolver's health.
-    is_checked: AtomicBool,
+    is_being_checked: AtomicBool,
     /// Limits concurrent queries.
     permits: Semaphore,
 }
@@ -81,7 +81,7 @@ impl Upstream {
             check_name: Name::from_ascii(name).expect("two short labels are a name"),
             has_looped: AtomicBool::new(false),
             health: Mutex::new(UpstreamHealth::Up),
-            is_checked: AtomicBool::new(false),
+            is_being_checked: AtomicBool::new(false),
             permits: Semaphore::new(QUERIES_MAX),
         })
     }
@@ -91,7 +91,7 @@ impl Upstream {
     }
 
     /// Records that the resolver answered a query.
-    pub(crate) fn answered(&self) {
+    pub(crate) fn mark_responsive(&self) {
         let mut health = self.health.lock();
         if *health == UpstreamHealth::Down {
             *health = UpstreamHealth::Up;
@@ -104,14 +104,14 @@ impl Upstream {
         let is_check_name = *name == self.check_name;
         if is_check_name {
             self.has_looped.store(true, Ordering::Relaxed);
-            *self.health.lock() = UpstreamHealth::Loops;
+            *self.health.lock() = UpstreamHealth::Looping;
         }
         is_check_name
     }
 
     /// Checks the resolver until it is healthy or no longer in use. Returns at once if another task is checking it.
-    pub(crate) async fn monitor(weak: Weak<Upstream>, on_failure: impl Fn(SocketAddr)) {
-        let start_check = |u: Arc<Upstream>| !u.is_checked.swap(true, Ordering::Relaxed);
+    pub(crate) async fn check_until_healthy(weak: Weak<Upstream>, on_failure: impl Fn(SocketAddr)) {
+        let start_check = |u: Arc<Upstream>| !u.is_being_checked.swap(true, Ordering::Relaxed);
         if !weak.upgrade().is_some_and(start_check) {
             return;
         }
@@ -121,9 +121,9 @@ impl Upstream {
             let before = upstream.health();
             match upstream.check().await {
                 UpstreamHealth::Up => {
-                    upstream.answered();
+                    upstream.mark_responsive();
                     *upstream.health.lock() = UpstreamHealth::Up;
-                    upstream.is_checked.store(false, Ordering::Relaxed);
+                    upstream.is_being_checked.store(false, Ordering::Relaxed);
                     return;
                 }
                 UpstreamHealth::Down => {
@@ -134,12 +134,12 @@ impl Upstream {
                         tracing::warn!(upstream = %upstream.address, "the resolver does not answer; others are preferred");
                     }
                 }
-                UpstreamHealth::Loops if before != UpstreamHealth::Loops => tracing::warn!(
+                UpstreamHealth::Looping if before != UpstreamHealth::Looping => tracing::warn!(
                     upstream = %upstream.address,
                     "the resolver forwards queries back to this node's DNS server and is not used; set --resolv-conf to a file with \
                      its upstream resolvers, such as /run/systemd/resolve/resolv.conf"
                 ),
-                UpstreamHealth::Loops => {}
+                UpstreamHealth::Looping => {}
             }
             drop(upstream);
             tokio::time::sleep(backoff.next_delay()).await;
@@ -150,15 +150,15 @@ impl Upstream {
     async fn check(&self) -> UpstreamHealth {
         let question = Question {
             name: self.check_name.clone(),
-            kind: RecordType::TXT,
-            signatures: false,
+            record_type: RecordType::TXT,
+            dnssec_ok: false,
         };
         self.has_looped.store(false, Ordering::Relaxed);
-        let query = tokio::time::timeout(CHECK_DEADLINE, self.query_now(&question));
-        let result = query.await.unwrap_or(Err(UpstreamError::Silent));
+        let query = tokio::time::timeout(CHECK_DEADLINE, self.query_without_permit(&question));
+        let result = query.await.unwrap_or(Err(UpstreamError::Timeout));
         match result {
-            _ if self.has_looped.load(Ordering::Relaxed) => UpstreamHealth::Loops,
-            Err(UpstreamError::Io(_) | UpstreamError::Silent) => UpstreamHealth::Down,
+            _ if self.has_looped.load(Ordering::Relaxed) => UpstreamHealth::Looping,
+            Err(UpstreamError::Io(_) | UpstreamError::Timeout) => UpstreamHealth::Down,
             Ok(_) | Err(UpstreamError::Refused(_) | UpstreamError::Malformed) => UpstreamHealth::Up,
         }
     }
@@ -166,18 +166,18 @@ impl Upstream {
     /// Sends a query, waiting for a permit first. There is no timeout.
     pub(crate) async fn query(&self, question: &Question) -> Result<Message, UpstreamError> {
         let _permit = self.permits.acquire().await;
-        self.query_now(question).await
+        self.query_without_permit(question).await
     }
 
     /// Sends a query, and again without EDNS to a resolver that does not support it.
-    async fn query_now(&self, question: &Question) -> Result<Message, UpstreamError> {
+    async fn query_without_permit(&self, question: &Question) -> Result<Message, UpstreamError> {
         let answer = self.exchange(&request(question)).await?;
         if lacks_edns(&answer) {
             let mut without_edns = request(question);
             without_edns.edns = None;
-            return usable(self.exchange(&without_edns).await?);
+            return check_response_code(self.exchange(&without_edns).await?);
         }
-        usable(answer)
+        check_response_code(answer)
     }
 
     /// Sends a request over UDP, and again over TCP if the answer is truncated.
@@ -196,10 +196,10 @@ impl Upstream {
         loop {
             let n = socket.recv(&mut buffer).await?;
             match Message::from_vec(&buffer[..n]) {
-                Ok(m) if matches(request, &m) && m.metadata.truncation => {
+                Ok(m) if is_response_to(request, &m) && m.metadata.truncation => {
                     return self.exchange_over_tcp(request, &bytes).await;
                 }
-                Ok(m) if matches(request, &m) => return Ok(m),
+                Ok(m) if is_response_to(request, &m) => return Ok(m),
                 // A forged or late answer; the right one may still arrive.
                 _ => {}
             }
@@ -220,7 +220,7 @@ impl Upstream {
         stream.read_exact(&mut buffer).await?;
         let answer = Message::from_vec(&buffer).ok();
         answer
-            .filter(|m| matches(request, m))
+            .filter(|m| is_response_to(request, m))
             .ok_or(UpstreamError::Malformed)
     }
 }
@@ -234,15 +234,15 @@ pub(crate) fn is_health_check_name(name: &Name) -> bool {
 fn request(question: &Question) -> Message {
     let mut message = Message::query();
     message.metadata.recursion_desired = true;
-    message.add_query(Query::query(question.name.clone(), question.kind));
+    message.add_query(Query::query(question.name.clone(), question.record_type));
     let mut edns = Edns::new();
     edns.set_max_payload(UDP_BYTES_MAX);
-    edns.set_dnssec_ok(question.signatures);
+    edns.set_dnssec_ok(question.dnssec_ok);
     message.set_edns(edns);
     message
 }
 
-fn matches(request: &Message, answer: &Message) -> bool {
+fn is_response_to(request: &Message, answer: &Message) -> bool {
     let same_question = match (request.queries.first(), answer.queries.first()) {
         (Some(sent), Some(received)) => {
             received.query_type() == sent.query_type() && received.name() == sent.name()
@@ -266,7 +266,7 @@ fn lacks_edns(answer: &Message) -> bool {
 }
 
 /// Turns error codes into errors, so that another resolver is tried.
-fn usable(message: Message) -> Result<Message, UpstreamError> {
+fn check_response_code(message: Message) -> Result<Message, UpstreamError> {
     match message.metadata.response_code {
         ResponseCode::NoError | ResponseCode::NXDomain => Ok(message),
         code => Err(UpstreamError::Refused(code)),

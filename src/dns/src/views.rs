@@ -139,7 +139,7 @@ impl View for ConfigMapView {
 
 impl ServiceView {
     /// The cluster IPs; a headless service has none.
-    pub(crate) fn ips(&self) -> impl Iterator<Item = IpAddr> + '_ {
+    pub(crate) fn cluster_ips(&self) -> impl Iterator<Item = IpAddr> + '_ {
         let all = if self.spec.cluster_ips.is_empty() {
             std::slice::from_ref(&self.spec.cluster_ip)
         } else {
@@ -161,7 +161,7 @@ impl ServiceView {
 
 impl EndpointSliceView {
     /// The name of the service whose endpoints these are.
-    pub(crate) fn service(&self) -> Option<&str> {
+    pub(crate) fn service_name(&self) -> Option<&str> {
         self.metadata
             .labels
             .get(SERVICE_NAME_LABEL)

@@ -17,13 +17,15 @@ impl Classifier {
         schemas: impl IntoIterator<Item = FlowSchema>,
         levels: &[PriorityLevel],
     ) -> Classifier {
-        let known = levels.iter().map(|l| &*l.name);
-        let known: BTreeSet<&str> = known.chain([EXEMPT, CATCH_ALL]).collect();
+        let level_names = levels.iter().map(|l| &*l.name);
+        let level_names: BTreeSet<&str> = level_names.chain([EXEMPT, CATCH_ALL]).collect();
         let schemas = schemas.into_iter();
-        let mut schemas: Vec<FlowSchema> = schemas.filter(|s| known.contains(&*s.level)).collect();
+        let mut schemas: Vec<FlowSchema> = schemas
+            .filter(|s| level_names.contains(&*s.level_name))
+            .collect();
         for name in [EXEMPT, CATCH_ALL] {
             if !schemas.iter().any(|s| &*s.name == name) {
-                let object = defaults::mandatory(FLOW_SCHEMAS, name);
+                let object = defaults::mandatory_object(FLOW_SCHEMAS, name);
                 schemas.push(FlowSchema::new(&object.expect("it is mandatory")));
             }
         }
@@ -68,7 +70,7 @@ mod tests {
         }}))
     }
 
-    fn found(
+    fn matching_schema_name(
         classifier: &Classifier,
         user: &UserInfo,
         verb: &str,
@@ -94,7 +96,8 @@ mod tests {
         let schemas = defaults::objects().filter(|o| o.plural == FLOW_SCHEMAS);
         let schemas: Vec<FlowSchema> = schemas.map(|o| FlowSchema::new(&o.object)).collect();
         let classifier = Classifier::new(schemas, &defaults::levels());
-        let schema_for = |user: &UserInfo, verb, target| found(&classifier, user, verb, target);
+        let schema_for =
+            |user: &UserInfo, verb, target| matching_schema_name(&classifier, user, verb, target);
         let node = user("system:node:n", "system:nodes");
         let lease = resource("coordination.k8s.io", "leases", "kube-node-lease");
         assert_eq!(schema_for(&node, "update", lease), "system-node-high");
@@ -106,13 +109,16 @@ mod tests {
             schema_for(&node, "patch", resource("", "pods/status", "a")),
             "system-nodes"
         );
-        let own = user(
+        let system_account = user(
             "system:serviceaccount:kube-system:x",
             "system:serviceaccounts",
         );
-        assert_eq!(schema_for(&own, "get", lease), "system-leader-election");
         assert_eq!(
-            schema_for(&own, "delete", lease),
+            schema_for(&system_account, "get", lease),
+            "system-leader-election"
+        );
+        assert_eq!(
+            schema_for(&system_account, "delete", lease),
             "kube-system-service-accounts"
         );
         let operator = user(
@@ -149,7 +155,7 @@ mod tests {
         ];
         let schema_for = |schemas: &[FlowSchema], r, namespace| {
             let classifier = Classifier::new(schemas.to_vec(), &defaults::levels());
-            found(
+            matching_schema_name(
                 &classifier,
                 &user("u", "g"),
                 "get",
@@ -168,9 +174,9 @@ mod tests {
 
     #[test]
     fn schemas_without_a_level_match_nothing() {
-        let mut lost = schema("lost", 2, &json!({}));
-        lost.level = "gone".into();
-        let classifier = Classifier::new([lost], &defaults::levels());
+        let mut dangling = schema("lost", 2, &json!({}));
+        dangling.level_name = "gone".into();
+        let classifier = Classifier::new([dangling], &defaults::levels());
         let names: Vec<&str> = classifier.schemas().iter().map(|s| &*s.name).collect();
         assert_eq!(names, [EXEMPT, CATCH_ALL]);
     }

@@ -15,7 +15,7 @@ pub const EXEMPT: &str = "exempt";
 /// The name of the mandatory level for requests that no other FlowSchema matches, and of its FlowSchema.
 pub const CATCH_ALL: &str = "catch-all";
 /// The annotation of objects whose spec follows the defaults of the server.
-pub(crate) const AUTOUPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
+pub(crate) const AUTOUPDATE_ANNOTATION: &str = "apf.kubernetes.io/autoupdate-spec";
 
 /// An object that every cluster starts with.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ const QUEUE_LENGTH: u32 = 50;
 
 /// The requests that a flow schema matches.
 #[derive(Clone, Copy)]
-enum Matches {
+enum MatchedRequests {
     Everything,
     Probes,
     Leases,
@@ -59,7 +59,7 @@ type Schema = (
     &'static str,
     &'static str,
     &'static [&'static str],
-    Matches,
+    MatchedRequests,
 );
 
 const ALL_USERS: &[&str] = &["group system:unauthenticated", "group system:authenticated"];
@@ -70,9 +70,16 @@ const SCHEMAS: [Schema; 11] = [
         "exempt",
         "",
         &["group system:masters"],
-        Matches::Everything,
+        MatchedRequests::Everything,
     ),
-    ("probes", 2, "exempt", "", ALL_USERS, Matches::Probes),
+    (
+        "probes",
+        2,
+        "exempt",
+        "",
+        ALL_USERS,
+        MatchedRequests::Probes,
+    ),
     (
         "system-leader-election",
         100,
@@ -83,7 +90,7 @@ const SCHEMAS: [Schema; 11] = [
             "user system:kube-scheduler",
             "account kube-system",
         ],
-        Matches::Leases,
+        MatchedRequests::Leases,
     ),
     (
         "system-node-high",
@@ -91,7 +98,7 @@ const SCHEMAS: [Schema; 11] = [
         "node-high",
         "ByUser",
         &["group system:nodes"],
-        Matches::Nodes,
+        MatchedRequests::Nodes,
     ),
     (
         "system-nodes",
@@ -99,7 +106,7 @@ const SCHEMAS: [Schema; 11] = [
         "system",
         "ByUser",
         &["group system:nodes"],
-        Matches::Everything,
+        MatchedRequests::Everything,
     ),
     (
         "kube-controller-manager",
@@ -107,7 +114,7 @@ const SCHEMAS: [Schema; 11] = [
         "workload-high",
         "ByNamespace",
         &["user system:kube-controller-manager"],
-        Matches::Everything,
+        MatchedRequests::Everything,
     ),
     (
         "kube-scheduler",
@@ -115,7 +122,7 @@ const SCHEMAS: [Schema; 11] = [
         "workload-high",
         "ByNamespace",
         &["user system:kube-scheduler"],
-        Matches::Everything,
+        MatchedRequests::Everything,
     ),
     (
         "kube-system-service-accounts",
@@ -123,7 +130,7 @@ const SCHEMAS: [Schema; 11] = [
         "workload-high",
         "ByNamespace",
         &["account kube-system"],
-        Matches::Everything,
+        MatchedRequests::Everything,
     ),
     (
         "service-accounts",
@@ -131,7 +138,7 @@ const SCHEMAS: [Schema; 11] = [
         "workload-low",
         "ByUser",
         &["group system:serviceaccounts"],
-        Matches::Everything,
+        MatchedRequests::Everything,
     ),
     (
         "global-default",
@@ -139,7 +146,7 @@ const SCHEMAS: [Schema; 11] = [
         "global-default",
         "ByUser",
         ALL_USERS,
-        Matches::Everything,
+        MatchedRequests::Everything,
     ),
     (
         "catch-all",
@@ -147,7 +154,7 @@ const SCHEMAS: [Schema; 11] = [
         "catch-all",
         "ByUser",
         ALL_USERS,
-        Matches::Everything,
+        MatchedRequests::Everything,
     ),
 ];
 
@@ -178,7 +185,7 @@ pub(crate) fn is_mandatory(name: &str) -> bool {
 }
 
 /// The mandatory object of this name. Its spec is fixed, except for the concurrency shares of the level `exempt`.
-pub fn mandatory(plural: &str, name: &str) -> Option<Value> {
+pub fn mandatory_object(plural: &str, name: &str) -> Option<Value> {
     if !is_mandatory(name) {
         return None;
     }
@@ -218,7 +225,7 @@ fn object(plural: &'static str, name: &str, spec: &Value) -> DefaultObject {
     };
     let object = json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": kind,
-        "metadata": {"name": name, "annotations": {AUTOUPDATE: "true"}}, "spec": spec,
+        "metadata": {"name": name, "annotations": {AUTOUPDATE_ANNOTATION: "true"}}, "spec": spec,
     });
     DefaultObject { plural, object }
 }
@@ -226,17 +233,17 @@ fn object(plural: &'static str, name: &str, spec: &Value) -> DefaultObject {
 fn schema((name, precedence, level, distinguisher, subjects, matches): &Schema) -> DefaultObject {
     // The last argument of `resources` is `clusterScope`: whether the rule also matches requests without a namespace.
     let mut rule = match matches {
-        Matches::Everything => json!({
+        MatchedRequests::Everything => json!({
             "resourceRules": [resources("*", &["*"], &["*"], true)],
             "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}],
         }),
-        Matches::Probes => json!({
+        MatchedRequests::Probes => json!({
             "nonResourceRules": [{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}],
         }),
-        Matches::Leases => json!({
+        MatchedRequests::Leases => json!({
             "resourceRules": [resources("coordination.k8s.io", &["leases"], &["get", "create", "update"], false)],
         }),
-        Matches::Nodes => json!({"resourceRules": [
+        MatchedRequests::Nodes => json!({"resourceRules": [
             resources("", &["nodes", "nodes/status"], &["*"], true),
             resources("coordination.k8s.io", &["leases"], &["*"], false),
         ]}),
@@ -283,9 +290,9 @@ mod tests {
         let levels = levels();
         assert_eq!(levels.len(), 8);
         for o in objects().filter(|o| o.plural == FLOW_SCHEMAS) {
-            let level = FlowSchema::new(&o.object).level;
+            let level = FlowSchema::new(&o.object).level_name;
             assert!(levels.iter().any(|l| l.name == level), "{level}");
         }
-        assert!(mandatory(FLOW_SCHEMAS, "probes").is_none());
+        assert!(mandatory_object(FLOW_SCHEMAS, "probes").is_none());
     }
 }

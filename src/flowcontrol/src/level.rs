@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use crate::objects::{LimitResponse, PriorityLevel};
 use crate::rejection::{Rejection, RejectionReason, RetryAfter};
-use crate::shuffle_sharding::deal;
+use crate::shuffle_sharding::deal_hand;
 
 /// The estimated duration of a request. It is corrected when the request has ended.
-const EXPECTED_SECONDS: f64 = 0.003;
+const ESTIMATED_DURATION_SECONDS: f64 = 0.003;
 /// The maximum number of waiting requests of a level, regardless of the capacity of its queues.
 pub(crate) const WAITING_MAX: usize = 6400;
 /// The maximum percentage of a level's seats that one request gets.
@@ -26,13 +26,13 @@ pub struct SeatLimits {
     /// How many of them other levels may use while they are free.
     pub lendable: u32,
     /// The most seats that it may use with those of other levels.
-    pub upper: u32,
+    pub upper_limit: u32,
 }
 
 /// The request counts of a level. The counts of past requests only increase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
-pub struct Counts {
+pub struct LevelCounts {
     pub waiting: usize,
     pub executing: usize,
     pub seats_waiting: u32,
@@ -51,9 +51,9 @@ pub struct ScheduledRequest<R> {
     /// The seats that it takes.
     pub seats: u32,
     /// When it arrived.
-    pub arrived: Duration,
+    pub arrived_at: Duration,
     /// When it started; `None` while it waits.
-    pub started: Option<Duration>,
+    pub started_at: Option<Duration>,
     pub(crate) id: u64,
     pub(crate) queue: Option<u32>,
     /// The virtual time of the level when it arrived.
@@ -104,7 +104,7 @@ pub struct Level<R> {
     pub(crate) config: PriorityLevel,
     pub(crate) limits: SeatLimits,
     pub(crate) is_quiescing: bool,
-    pub(crate) counts: Counts,
+    pub(crate) counts: LevelCounts,
     /// The most seats that were in use or waited for since they were last read.
     pub(crate) peak_seats: u32,
     retry_after: RetryAfter,
@@ -120,7 +120,7 @@ impl<R> Level<R> {
             config,
             limits: SeatLimits::default(),
             is_quiescing: false,
-            counts: Counts::default(),
+            counts: LevelCounts::default(),
             peak_seats: 0,
             retry_after: RetryAfter::default(),
             queues: BTreeMap::new(),
@@ -145,7 +145,7 @@ impl<R> Level<R> {
     }
 
     /// Its counts.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> LevelCounts {
         self.counts
     }
 
@@ -183,7 +183,7 @@ impl<R> Level<R> {
 
     /// Caps the seats of a request, so that a wide request (one with many seats) blocks neither the level nor the queues of its flow.
     pub(crate) fn capped_seats(&self, seats: u32) -> u32 {
-        let hand_size = match self.config.response {
+        let hand_size = match self.config.limit_response {
             LimitResponse::Queue { hand_size, .. } => hand_size,
             LimitResponse::Exempt | LimitResponse::Reject => 1,
         };
@@ -191,30 +191,30 @@ impl<R> Level<R> {
         seats.clamp(1, share.min(self.limits.nominal / hand_size).max(1))
     }
 
-    /// Whether a request can start while the other levels have `spare` seats to lend.
-    pub(crate) fn can_start(&self, seats: u32, spare: u32) -> bool {
+    /// Whether a request can start while the other levels have `lendable_seats` seats to lend.
+    pub(crate) fn can_start(&self, seats: u32, lendable_seats: u32) -> bool {
         let (in_use, nominal) = (self.counts.seats_in_use, self.limits.nominal);
         let needed = in_use + seats;
-        self.config.response == LimitResponse::Exempt
+        self.config.limit_response == LimitResponse::Exempt
             || needed <= nominal
             // An idle level starts even a request that needs more seats than the level has.
             || in_use == 0
-            || needed <= self.limits.upper && needed - in_use.max(nominal) <= spare
+            || needed <= self.limits.upper_limit && needed - in_use.max(nominal) <= lendable_seats
     }
 
     /// Returns the least loaded of the flow's queues, or `None` if that queue is full.
-    pub(crate) fn queue_for(&self, flow_hash: u64) -> Option<u32> {
+    pub(crate) fn choose_queue(&self, flow_hash: u64) -> Option<u32> {
         let LimitResponse::Queue {
             queues,
             hand_size,
             queue_length_max,
-        } = self.config.response
+        } = self.config.limit_response
         else {
             return None;
         };
         // The index of a queue, and its load: the seats that are waited for, then the seats in use.
         let mut best: Option<(u32, (u32, u32))> = None;
-        deal(flow_hash, queues, hand_size, |index| {
+        deal_hand(flow_hash, queues, hand_size, |index| {
             let queue = self.queues.get(&index);
             let load = queue.map_or((0, 0), |q| (q.seats_waiting, q.seats_in_use));
             if best.is_none_or(|(_, least)| load < least) {
@@ -239,8 +239,8 @@ impl<R> Level<R> {
         let scheduled = ScheduledRequest {
             request,
             seats,
-            arrived: now,
-            started: None,
+            arrived_at: now,
+            started_at: None,
             id,
             queue,
             virtual_arrival: self.virtual_time,
@@ -261,25 +261,25 @@ impl<R> Level<R> {
         queue.waiting.push_back(scheduled);
         self.counts.waiting += 1;
         self.counts.seats_waiting += seats;
-        self.note_peak();
+        self.update_peak_seats();
     }
 
     fn execute(&mut self, now: Duration, mut request: ScheduledRequest<R>) {
-        request.started = Some(now);
+        request.started_at = Some(now);
         self.counts.executing += 1;
         self.counts.dispatched += 1;
         self.counts.seats_in_use += request.seats;
-        self.note_peak();
+        self.update_peak_seats();
         self.executing.insert(request.id, request);
     }
 
-    fn note_peak(&mut self) {
+    fn update_peak_seats(&mut self) {
         let seats = self.counts.seats_in_use + self.counts.seats_waiting;
         self.peak_seats = self.peak_seats.max(seats);
     }
 
     /// The waiting request that is next.
-    pub(crate) fn next(&self) -> Option<NextRequest> {
+    pub(crate) fn next_request(&self) -> Option<NextRequest> {
         let heads = self.queues.iter();
         let heads = heads.filter_map(|(index, q)| q.next().map(|(start, r)| (start, r, *index)));
         let next = heads.min_by(|(a, x, _), (b, y, _)| a.total_cmp(b).then(x.id.cmp(&y.id)));
@@ -291,21 +291,21 @@ impl<R> Level<R> {
     }
 
     /// Counts a rejection.
-    pub(crate) fn refuse(&mut self, now: Duration, reason: RejectionReason) -> Rejection {
+    pub(crate) fn reject(&mut self, now: Duration, reason: RejectionReason) -> Rejection {
         self.counts.rejected += 1;
         Rejection {
             reason,
-            retry_after_seconds: self.retry_after.refuse(now),
+            retry_after_seconds: self.retry_after.record_rejection(now),
         }
     }
 
     /// Starts the first request of a queue.
-    pub(crate) fn start(&mut self, now: Duration, index: u32) -> &R {
+    pub(crate) fn dispatch_from_queue(&mut self, now: Duration, index: u32) -> &R {
         let queue = self.queues.get_mut(&index).expect("the queue has requests");
         let (start, _) = queue.next().expect("a request waits");
         let request = queue.waiting.pop_front().expect("a request waits");
         self.virtual_time = self.virtual_time.max(start);
-        queue.next_start = start + f64::from(request.seats) * EXPECTED_SECONDS;
+        queue.next_start = start + f64::from(request.seats) * ESTIMATED_DURATION_SECONDS;
         queue.executing += 1;
         queue.seats_waiting -= request.seats;
         queue.seats_in_use += request.seats;
@@ -325,9 +325,9 @@ impl<R> Level<R> {
         self.counts.seats_in_use -= request.seats;
         if let Some(index) = request.queue {
             let queue = self.queues.get_mut(&index).expect("the queue has requests");
-            let elapsed = now.saturating_sub(request.started.unwrap_or(now));
+            let elapsed = now.saturating_sub(request.started_at.unwrap_or(now));
             queue.next_start +=
-                f64::from(request.seats) * (elapsed.as_secs_f64() - EXPECTED_SECONDS);
+                f64::from(request.seats) * (elapsed.as_secs_f64() - ESTIMATED_DURATION_SECONDS);
             queue.executing -= 1;
             queue.seats_in_use -= request.seats;
             self.remove_idle_queue(index);
@@ -362,9 +362,9 @@ impl<R> Level<R> {
     }
 
     /// The requests that have been running since before this time.
-    pub(crate) fn started_before(&self, time: Duration) -> Vec<u64> {
+    pub(crate) fn ids_started_before(&self, time: Duration) -> Vec<u64> {
         let old = self.executing.values();
-        let old = old.filter(|r| r.started.is_some_and(|started| started < time));
+        let old = old.filter(|r| r.started_at.is_some_and(|started| started < time));
         old.map(|r| r.id).collect()
     }
 }

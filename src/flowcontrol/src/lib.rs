@@ -19,8 +19,8 @@ mod scheduler;
 mod shuffle_sharding;
 
 pub use classifier::Classifier;
-pub use level::{Counts, Level, QueueCounts, ScheduledRequest, SeatLimits};
+pub use level::{Level, LevelCounts, QueueCounts, ScheduledRequest, SeatLimits};
 pub use objects::{FlowSchema, LimitResponse, PriorityLevel};
 pub use rejection::{Rejection, RejectionReason};
 pub use rules::{RequestAttributes, RequestTarget};
-pub use scheduler::{Arrival, Scheduler, Ticket};
+pub use scheduler::{AdmittedRequest, Scheduler, Ticket};

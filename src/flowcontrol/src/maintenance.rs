@@ -8,7 +8,7 @@ use kontiki_api::object::{get, int, list, name, text};
 use serde_json::{Value, json};
 
 use crate::defaults::{
-    self, AUTOUPDATE, DefaultObject, EXEMPT, FLOW_SCHEMAS, GROUP, PRIORITY_LEVELS,
+    self, AUTOUPDATE_ANNOTATION, DefaultObject, EXEMPT, FLOW_SCHEMAS, GROUP, PRIORITY_LEVELS,
 };
 
 /// A write of the leader.
@@ -42,7 +42,7 @@ pub fn plan(schemas: &[&Value], levels: &[&Value], now: &str) -> Vec<Change> {
             changes.push(Change::Create(plural, object.clone()));
             continue;
         };
-        if let Some(revised) = revise(plural, current, object) {
+        if let Some(revised) = desired_update(plural, current, object) {
             changes.push(Change::Update(plural, revised));
         }
     }
@@ -50,17 +50,21 @@ pub fn plan(schemas: &[&Value], levels: &[&Value], now: &str) -> Vec<Change> {
         let former = stored(plural).iter().filter(|o| {
             let mut all = defaults.iter();
             let is_default = all.any(|d| d.plural == plural && name(&d.object) == name(o));
-            !is_default && autoupdate(o) == Some(true)
+            !is_default && autoupdate_annotation(o) == Some(true)
         });
         changes.extend(former.map(|o| Change::Delete(plural, (*o).clone())));
     }
-    changes.extend(schemas.iter().filter_map(|s| dangling(s, levels, now)));
+    changes.extend(
+        schemas
+            .iter()
+            .filter_map(|s| dangling_condition_change(s, levels, now)),
+    );
     changes
 }
 
 /// The value of the annotation `autoupdate-spec`, if it is a boolean.
-fn autoupdate(object: &Value) -> Option<bool> {
-    match text(object, &["metadata", "annotations", AUTOUPDATE]) {
+fn autoupdate_annotation(object: &Value) -> Option<bool> {
+    match text(object, &["metadata", "annotations", AUTOUPDATE_ANNOTATION]) {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Some(true),
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Some(false),
         _ => None,
@@ -68,11 +72,12 @@ fn autoupdate(object: &Value) -> Option<bool> {
 }
 
 /// Returns the desired object, or `None` if it needs no change.
-fn revise(plural: &str, current: &Value, default: &Value) -> Option<Value> {
+fn desired_update(plural: &str, current: &Value, default: &Value) -> Option<Value> {
     let is_mandatory = defaults::is_mandatory(name(default));
     // Without a valid annotation, an object that was never changed is updated automatically.
     let is_unchanged = || int(current, &["metadata", "generation"]) == Some(1);
-    let is_auto_updated = is_mandatory || autoupdate(current).unwrap_or_else(is_unchanged);
+    let is_auto_updated =
+        is_mandatory || autoupdate_annotation(current).unwrap_or_else(is_unchanged);
     let mut revised = current.clone();
     if is_auto_updated {
         revised["spec"] = default["spec"].clone();
@@ -83,14 +88,15 @@ fn revise(plural: &str, current: &Value, default: &Value) -> Option<Value> {
             }
         }
     }
-    if autoupdate(current) != Some(is_auto_updated) {
-        revised["metadata"]["annotations"][AUTOUPDATE] = is_auto_updated.to_string().into();
+    if autoupdate_annotation(current) != Some(is_auto_updated) {
+        revised["metadata"]["annotations"][AUTOUPDATE_ANNOTATION] =
+            is_auto_updated.to_string().into();
     }
     (revised != *current).then_some(revised)
 }
 
 /// The write that sets the `Dangling` condition of a FlowSchema, unless it is up to date.
-fn dangling(schema: &Value, levels: &[&Value], now: &str) -> Option<Change> {
+fn dangling_condition_change(schema: &Value, levels: &[&Value], now: &str) -> Option<Change> {
     let level = text(schema, &["spec", "priorityLevelConfiguration", "name"]);
     let prefix =
         format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
@@ -132,13 +138,14 @@ mod tests {
     const NOW: &str = "2026-01-01T00:00:00Z";
 
     /// The default objects as they are stored, with their conditions.
-    fn stored() -> Vec<DefaultObject> {
+    fn stored_defaults() -> Vec<DefaultObject> {
         let mut all: Vec<DefaultObject> = defaults::objects().collect();
         for o in &mut all {
             o.object["metadata"]["generation"] = 1.into();
             if o.plural == FLOW_SCHEMAS {
                 let levels = json!({"metadata": {"name": text(&o.object, &["spec", "priorityLevelConfiguration", "name"])}});
-                let Some(Change::ApplyStatus(applied)) = dangling(&o.object, &[&levels], NOW)
+                let Some(Change::ApplyStatus(applied)) =
+                    dangling_condition_change(&o.object, &[&levels], NOW)
                 else {
                     panic!("it has no condition yet")
                 };
@@ -148,7 +155,7 @@ mod tests {
         all
     }
 
-    fn planned(all: &[DefaultObject]) -> Vec<Change> {
+    fn plan_for(all: &[DefaultObject]) -> Vec<Change> {
         let objects_of = |plural| {
             all.iter()
                 .filter(move |o| o.plural == plural)
@@ -161,62 +168,72 @@ mod tests {
         plan(&schemas, &levels, NOW)
     }
 
-    fn changed(plural: &str, wanted: &str, change: impl Fn(&mut Value)) -> Vec<Change> {
-        let mut all = stored();
+    fn plan_after_change(
+        plural: &str,
+        object_name: &str,
+        change: impl Fn(&mut Value),
+    ) -> Vec<Change> {
+        let mut all = stored_defaults();
         let found = all
             .iter_mut()
-            .find(|o| o.plural == plural && name(&o.object) == wanted);
+            .find(|o| o.plural == plural && name(&o.object) == object_name);
         change(&mut found.expect("a default object").object);
-        planned(&all)
+        plan_for(&all)
     }
 
     #[test]
     fn default_objects_are_created_and_then_left_alone() {
-        assert_eq!(planned(&[]).len(), 19);
-        assert_eq!(planned(&stored()), []);
+        assert_eq!(plan_for(&[]).len(), 19);
+        assert_eq!(plan_for(&stored_defaults()), []);
     }
 
     #[test]
-    fn the_annotation_decides_who_changes_a_spec() {
-        let more = |o: &mut Value| o["spec"]["limited"]["nominalConcurrencyShares"] = 7.into();
-        let reset = changed(PRIORITY_LEVELS, "system", more);
+    fn the_annotation_decides_whether_a_changed_spec_is_reset() {
+        let set_shares =
+            |o: &mut Value| o["spec"]["limited"]["nominalConcurrencyShares"] = 7.into();
+        let reset = plan_after_change(PRIORITY_LEVELS, "system", set_shares);
         assert!(
             matches!(&reset[..], [Change::Update(_, o)] if o["spec"]["limited"]["nominalConcurrencyShares"] == 30),
             "{reset:?}"
         );
-        let kept = changed(PRIORITY_LEVELS, "system", |o| {
-            more(o);
-            o["metadata"]["annotations"][AUTOUPDATE] = "false".into();
+        let kept = plan_after_change(PRIORITY_LEVELS, "system", |o| {
+            set_shares(o);
+            o["metadata"]["annotations"][AUTOUPDATE_ANNOTATION] = "false".into();
         });
         assert_eq!(kept, []);
-        let annotated = changed(PRIORITY_LEVELS, "system", |o| {
-            more(o);
+        let annotated = plan_after_change(PRIORITY_LEVELS, "system", |o| {
+            set_shares(o);
             o["metadata"] = json!({"name": "system", "generation": 2});
         });
         assert!(
             matches!(&annotated[..], [Change::Update(_, o)]
-                if o["metadata"]["annotations"][AUTOUPDATE] == "false" && o["spec"]["limited"]["nominalConcurrencyShares"] == 7),
+                if o["metadata"]["annotations"][AUTOUPDATE_ANNOTATION] == "false" && o["spec"]["limited"]["nominalConcurrencyShares"] == 7),
             "{annotated:?}"
         );
     }
 
     #[test]
-    fn mandatory_objects_always_follow_the_server() {
-        let off = |o: &mut Value| o["metadata"]["annotations"][AUTOUPDATE] = "false".into();
-        assert_eq!(changed(FLOW_SCHEMAS, "catch-all", off).len(), 1);
+    fn mandatory_objects_are_always_reset_to_the_defaults() {
+        let disable_autoupdate =
+            |o: &mut Value| o["metadata"]["annotations"][AUTOUPDATE_ANNOTATION] = "false".into();
+        assert_eq!(
+            plan_after_change(FLOW_SCHEMAS, "catch-all", disable_autoupdate).len(),
+            1
+        );
         let seats = |o: &mut Value| o["spec"]["exempt"]["nominalConcurrencyShares"] = 5.into();
-        assert_eq!(changed(PRIORITY_LEVELS, EXEMPT, seats), []);
+        assert_eq!(plan_after_change(PRIORITY_LEVELS, EXEMPT, seats), []);
     }
 
     #[test]
     fn former_defaults_are_deleted_and_dangling_schemas_marked() {
-        let mut all = stored();
-        let former = json!({"metadata": {"name": "former", "annotations": {AUTOUPDATE: "true"}}});
-        let own = json!({"metadata": {"name": "own"}, "spec": {"priorityLevelConfiguration": {"name": "none"}}});
-        for (plural, object) in [(PRIORITY_LEVELS, former), (FLOW_SCHEMAS, own)] {
+        let mut all = stored_defaults();
+        let former =
+            json!({"metadata": {"name": "former", "annotations": {AUTOUPDATE_ANNOTATION: "true"}}});
+        let user_schema = json!({"metadata": {"name": "own"}, "spec": {"priorityLevelConfiguration": {"name": "none"}}});
+        for (plural, object) in [(PRIORITY_LEVELS, former), (FLOW_SCHEMAS, user_schema)] {
             all.push(DefaultObject { plural, object });
         }
-        let changes = planned(&all);
+        let changes = plan_for(&all);
         assert!(
             matches!(&changes[..], [Change::Delete(_, gone), Change::ApplyStatus(s)]
                 if name(gone) == "former" && s["status"]["conditions"][0]["status"] == "True"),

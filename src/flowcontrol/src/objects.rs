@@ -17,7 +17,7 @@ pub struct FlowSchema {
     /// The uid; empty for one that is not stored.
     pub uid: String,
     /// The name of its priority level.
-    pub level: Arc<str>,
+    pub level_name: Arc<str>,
     pub(crate) precedence: i64,
     distinguisher: Distinguisher,
     rules: Vec<Rule>,
@@ -38,7 +38,7 @@ impl FlowSchema {
         FlowSchema {
             name: name(object).into(),
             uid: uid(object).to_owned(),
-            level: level.into(),
+            level_name: level.into(),
             precedence: int(object, &["spec", "matchingPrecedence"]).unwrap_or(i64::MAX),
             distinguisher: match text(object, &["spec", "distinguisherMethod", "type"]) {
                 "ByUser" => Distinguisher::User,
@@ -58,7 +58,7 @@ impl FlowSchema {
     }
 
     /// Returns the request's flow distinguisher.
-    pub fn flow<'a>(&self, request: &RequestAttributes<'a>) -> &'a str {
+    pub fn flow_distinguisher<'a>(&self, request: &RequestAttributes<'a>) -> &'a str {
         match self.distinguisher {
             Distinguisher::None => "",
             Distinguisher::User => &request.user.name,
@@ -81,7 +81,7 @@ pub struct PriorityLevel {
     /// The maximum of borrowed seats, as a percentage of the level's own; `None` for no limit.
     pub borrowing_limit_percent: Option<u32>,
     /// What happens to requests without a free seat.
-    pub response: LimitResponse,
+    pub limit_response: LimitResponse,
 }
 
 /// What happens to requests without a free seat.
@@ -121,7 +121,7 @@ impl PriorityLevel {
             shares: number("nominalConcurrencyShares").unwrap_or(0),
             lendable_percent: number("lendablePercent").unwrap_or(0).min(100),
             borrowing_limit_percent: number("borrowingLimitPercent"),
-            response,
+            limit_response: response,
         }
     }
 }

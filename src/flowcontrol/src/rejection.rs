@@ -48,34 +48,35 @@ pub struct Rejection {
 pub(crate) struct RetryAfter {
     seconds: u32,
     /// When the current period began, in seconds. A period lasts for the current `Retry-After`.
-    since: u64,
-    refused: u32,
+    period_start_seconds: u64,
+    rejections_in_period: u32,
 }
 
 impl Default for RetryAfter {
     fn default() -> RetryAfter {
         RetryAfter {
             seconds: 1,
-            since: 0,
-            refused: 0,
+            period_start_seconds: 0,
+            rejections_in_period: 0,
         }
     }
 }
 
 impl RetryAfter {
     /// Counts a rejection, and returns the seconds for its `Retry-After`.
-    pub(crate) fn refuse(&mut self, now: Duration) -> u32 {
-        let periods = now.as_secs().saturating_sub(self.since) / u64::from(self.seconds);
+    pub(crate) fn record_rejection(&mut self, now: Duration) -> u32 {
+        let periods =
+            now.as_secs().saturating_sub(self.period_start_seconds) / u64::from(self.seconds);
         if periods > 0 {
-            if periods == 1 && self.refused >= 3 * self.seconds {
+            if periods == 1 && self.rejections_in_period >= 3 * self.seconds {
                 self.seconds = (self.seconds * 2).min(SECONDS_MAX);
-            } else if periods > 1 || self.refused < self.seconds {
+            } else if periods > 1 || self.rejections_in_period < self.seconds {
                 let quiet = u32::try_from(periods).unwrap_or(u32::MAX);
                 self.seconds = self.seconds.saturating_sub(quiet).max(1);
             }
-            (self.since, self.refused) = (now.as_secs(), 0);
+            (self.period_start_seconds, self.rejections_in_period) = (now.as_secs(), 0);
         }
-        self.refused = self.refused.saturating_add(1);
+        self.rejections_in_period = self.rejections_in_period.saturating_add(1);
         self.seconds
     }
 }
@@ -85,16 +86,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_wait_longer_while_many_are_refused() {
-        let mut after = RetryAfter::default();
-        let mut at = |second: u64| after.refuse(Duration::from_secs(second));
-        assert_eq!(at(100), 1);
+    fn retry_after_grows_while_rejections_continue() {
+        let mut retry_after = RetryAfter::default();
+        let mut reject_at = |second: u64| retry_after.record_rejection(Duration::from_secs(second));
+        assert_eq!(reject_at(100), 1);
         for second in 101..300 {
             for _ in 0..10 {
-                at(second);
+                reject_at(second);
             }
         }
-        assert_eq!(at(300), 32);
-        assert_eq!(at(10_000), 1);
+        assert_eq!(reject_at(300), 32);
+        assert_eq!(reject_at(10_000), 1);
     }
 }

@@ -59,7 +59,7 @@ impl Names {
         }
     }
 
-    fn has(&self, name: &str) -> bool {
+    fn matches(&self, name: &str) -> bool {
         match self {
             Names::All => true,
             Names::Listed(names) => names.iter().any(|n| n == name),
@@ -110,7 +110,7 @@ impl Subject {
             Subject::Any => true,
             Subject::User(name) => user.name == *name,
             Subject::UserPrefix(prefix) => user.name.starts_with(prefix),
-            Subject::Group(group) => user.is_in(group),
+            Subject::Group(group) => user.is_in_group(group),
         }
     }
 }
@@ -174,8 +174,8 @@ impl Rule {
             && match request.target {
                 RequestTarget::Resource { .. } => self.resources.iter().any(|r| r.matches(request)),
                 RequestTarget::Path(path) => self.paths.iter().any(|r| {
-                    r.verbs.has(request.verb)
-                        && (r.paths.has(path) || r.prefixes.iter().any(|p| path.starts_with(p)))
+                    r.verbs.matches(request.verb)
+                        && (r.paths.matches(path) || r.prefixes.iter().any(|p| path.starts_with(p)))
                 }),
             }
     }
@@ -197,13 +197,13 @@ impl ResourceRule {
                 .iter()
                 .filter_map(|n| n.split_once('/'))
                 .any(|n| n == (resource, subresource)),
-            names => names.has(resource),
+            names => names.matches(resource),
         };
         let in_scope = if namespace.is_empty() {
             self.cluster_scope
         } else {
-            self.namespaces.has(namespace)
+            self.namespaces.matches(namespace)
         };
-        has_resource && in_scope && self.verbs.has(request.verb) && self.groups.has(group)
+        has_resource && in_scope && self.verbs.matches(request.verb) && self.groups.matches(group)
     }
 }

@@ -20,7 +20,7 @@ pub struct Ticket {
 
 /// A request that was admitted.
 #[derive(Clone, Debug)]
-pub struct Arrival {
+pub struct AdmittedRequest {
     /// The handle of the request.
     pub ticket: Ticket,
     /// Whether it may run. Otherwise it waits.
@@ -54,7 +54,7 @@ impl<R> Scheduler<R> {
         &mut self,
         now: Duration,
         levels: Vec<PriorityLevel>,
-        started: &mut dyn FnMut(&R),
+        on_start: &mut dyn FnMut(&R),
     ) {
         for level in self.levels.values_mut() {
             level.is_quiescing = true;
@@ -68,12 +68,12 @@ impl<R> Scheduler<R> {
             level.config = config;
             level.is_quiescing = false;
         }
-        self.share_seats();
-        self.dispatch(now, started);
+        self.divide_seats();
+        self.dispatch(now, on_start);
     }
 
     /// Removes deleted levels that are idle, and divides the seats among the others.
-    fn share_seats(&mut self) {
+    fn divide_seats(&mut self) {
         self.levels.retain(|_, l| !l.is_quiescing || !l.is_idle());
         let shares: u64 = self
             .levels
@@ -90,7 +90,7 @@ impl<R> Scheduler<R> {
             level.limits = SeatLimits {
                 nominal,
                 lendable: percent(config.lendable_percent),
-                upper: nominal.saturating_add(borrowing_limit),
+                upper_limit: nominal.saturating_add(borrowing_limit),
             };
         }
     }
@@ -105,7 +105,7 @@ impl<R> Scheduler<R> {
         let limited = self
             .levels
             .values()
-            .filter(|l| l.config.response != LimitResponse::Exempt);
+            .filter(|l| l.config.limit_response != LimitResponse::Exempt);
         let borrowed = limited.map(|l| l.counts.seats_in_use.saturating_sub(l.limits.nominal));
         let free = self.levels.values().map(|l| {
             let free = l.limits.nominal.saturating_sub(l.counts.seats_in_use);
@@ -116,7 +116,7 @@ impl<R> Scheduler<R> {
 
     /// The seats that a level could use now.
     pub fn current_limit(&self, level: &Level<R>) -> u32 {
-        let held = level.limits.nominal.max(level.counts.seats_in_use);
+        let own_or_used = level.limits.nominal.max(level.counts.seats_in_use);
         let free = level
             .limits
             .nominal
@@ -124,8 +124,9 @@ impl<R> Scheduler<R> {
         let borrowable = self
             .spare_seats()
             .saturating_sub(free.min(level.limits.lendable));
-        held.saturating_add(borrowable)
-            .min(level.limits.upper.max(held))
+        own_or_used
+            .saturating_add(borrowable)
+            .min(level.limits.upper_limit.max(own_or_used))
     }
 
     /// Starts a request, or lets it wait in a queue of its flow. Requests for a level that was just removed go to `catch-all`.
@@ -135,14 +136,14 @@ impl<R> Scheduler<R> {
     ///
     /// # Panics
     /// Never: the mandatory levels always exist.
-    pub fn arrive(
+    pub fn admit(
         &mut self,
         now: Duration,
         level: &str,
         flow_hash: u64,
         seats: u32,
         request: R,
-    ) -> Result<Arrival, Rejection> {
+    ) -> Result<AdmittedRequest, Rejection> {
         let spare = self.spare_seats();
         let name = if self.levels.contains_key(level) {
             level
@@ -151,26 +152,26 @@ impl<R> Scheduler<R> {
         };
         let level = self.levels.get_mut(name).expect("the level exists");
         let seats = level.capped_seats(seats);
-        let queue = level.queue_for(flow_hash);
-        let refused = match level.config.response {
+        let queue = level.choose_queue(flow_hash);
+        let rejection_reason = match level.config.limit_response {
             LimitResponse::Queue { .. } => queue.is_none().then_some(RejectionReason::QueueFull),
             LimitResponse::Exempt | LimitResponse::Reject => {
                 let is_full = !level.can_start(seats, spare);
                 is_full.then_some(RejectionReason::ConcurrencyLimit)
             }
         };
-        if let Some(reason) = refused {
-            return Err(level.refuse(now, reason));
+        if let Some(reason) = rejection_reason {
+            return Err(level.reject(now, reason));
         }
         self.last_id += 1;
         let id = self.last_id;
         level.add(now, id, queue, seats, request);
         // Requests that were already waiting cannot start, or they would have. So only this request can.
         if level.can_start(seats, spare)
-            && let Some(next) = level.next()
+            && let Some(next) = level.next_request()
             && next.id == id
         {
-            level.start(now, next.queue);
+            level.dispatch_from_queue(now, next.queue);
         }
         let ticket = Ticket {
             level: level.config.name.clone(),
@@ -178,7 +179,7 @@ impl<R> Scheduler<R> {
             queue,
         };
         let is_started = level.is_executing(id);
-        Ok(Arrival {
+        Ok(AdmittedRequest {
             ticket,
             is_started,
             seats,
@@ -186,7 +187,7 @@ impl<R> Scheduler<R> {
     }
 
     /// Removes a request that has finished or whose client has disconnected, and starts waiting requests in its place.
-    pub fn finish(&mut self, now: Duration, ticket: &Ticket, started: &mut dyn FnMut(&R)) {
+    pub fn finish(&mut self, now: Duration, ticket: &Ticket, on_start: &mut dyn FnMut(&R)) {
         let Some(level) = self.levels.get_mut(&ticket.level) else {
             return;
         };
@@ -194,9 +195,9 @@ impl<R> Scheduler<R> {
             level.counts.cancelled += 1;
         }
         if level.is_quiescing && level.is_idle() {
-            self.share_seats();
+            self.divide_seats();
         }
-        self.dispatch(now, started);
+        self.dispatch(now, on_start);
     }
 
     /// Refuses a request that has waited too long. `None` if it has been started meanwhile.
@@ -204,33 +205,38 @@ impl<R> Scheduler<R> {
         &mut self,
         now: Duration,
         ticket: &Ticket,
-        started: &mut dyn FnMut(&R),
+        on_start: &mut dyn FnMut(&R),
     ) -> Option<Rejection> {
         let level = self.levels.get_mut(&ticket.level)?;
         if !level.remove_waiting(ticket.id, ticket.queue) {
             return None;
         }
         level.counts.timed_out += 1;
-        let rejection = level.refuse(now, RejectionReason::TimeOut);
+        let rejection = level.reject(now, RejectionReason::TimeOut);
         // The request may have needed many seats and blocked others.
-        self.dispatch(now, started);
+        self.dispatch(now, on_start);
         Some(rejection)
     }
 
     /// Reclaims the seats of requests that have been running for longer than `time_max`, because their clients do not read the response.
-    pub fn reclaim(&mut self, now: Duration, time_max: Duration, started: &mut dyn FnMut(&R)) {
+    pub fn reclaim_seats(
+        &mut self,
+        now: Duration,
+        time_max: Duration,
+        on_start: &mut dyn FnMut(&R),
+    ) {
         let before = now.saturating_sub(time_max);
         for level in self.levels.values_mut() {
-            for id in level.started_before(before) {
+            for id in level.ids_started_before(before) {
                 level.finish(now, id);
             }
         }
-        self.share_seats();
-        self.dispatch(now, started);
+        self.divide_seats();
+        self.dispatch(now, on_start);
     }
 
     /// Returns each level's peak demand for seats since the last call.
-    pub fn take_peaks(&mut self) -> Vec<(Arc<str>, u32)> {
+    pub fn take_peak_demands(&mut self) -> Vec<(Arc<str>, u32)> {
         let levels = self.levels.values_mut();
         levels
             .map(|l| {
@@ -244,14 +250,14 @@ impl<R> Scheduler<R> {
     }
 
     /// Starts waiting requests while seats are available. Among levels that borrow, the one with the lowest relative usage comes first.
-    fn dispatch(&mut self, now: Duration, started: &mut dyn FnMut(&R)) {
+    fn dispatch(&mut self, now: Duration, on_start: &mut dyn FnMut(&R)) {
         loop {
             let spare = self.spare_seats();
             // Checking for a free seat first is cheaper than finding a level's next request.
             let ready = self.levels.values();
             let ready = ready.filter(|l| l.counts.waiting > 0 && l.can_start(1, spare));
             let next = ready.filter_map(|level| {
-                let next = level.next()?;
+                let next = level.next_request()?;
                 let used = f64::from(level.counts.seats_in_use);
                 let used = used / f64::from(level.limits.nominal.max(1));
                 level
@@ -262,7 +268,7 @@ impl<R> Scheduler<R> {
                 return;
             };
             let level = self.levels.get_mut(&name).expect("the level exists");
-            started(level.start(now, queue));
+            on_start(level.dispatch_from_queue(now, queue));
         }
     }
 }

@@ -4,7 +4,7 @@
 pub(crate) const HAND_SIZE_MAX: u32 = 15;
 
 /// Deals `hand_size` different queues of `queues`, which the hash selects.
-pub(crate) fn deal(mut hash: u64, queues: u32, hand_size: u32, mut visit: impl FnMut(u32)) {
+pub(crate) fn deal_hand(mut hash: u64, queues: u32, hand_size: u32, mut visit: impl FnMut(u32)) {
     let hand_size = hand_size.min(queues).min(HAND_SIZE_MAX);
     // The queues dealt so far, in ascending order.
     let mut dealt = [0_u32; HAND_SIZE_MAX as usize];
@@ -32,7 +32,7 @@ mod tests {
 
     fn hand(hash: u64, queues: u32, hand_size: u32) -> Vec<u32> {
         let mut hand = Vec::new();
-        deal(hash, queues, hand_size, |q| hand.push(q));
+        deal_hand(hash, queues, hand_size, |q| hand.push(q));
         hand
     }
 

@@ -46,7 +46,7 @@ const DURATION: Duration = Duration::from_secs(5);
 const LATENCY_DURATION: Duration = Duration::from_secs(2);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The clock ticks per second in `/proc`.
-const TICKS: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 
 fn main() -> Result<(), Error> {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
@@ -68,13 +68,13 @@ fn main() -> Result<(), Error> {
 async fn measure() -> Result<(), Error> {
     let dir = std::env::temp_dir().join(format!("gateway-bench-{}", std::process::id()));
     std::fs::create_dir_all(&dir)?;
-    let made = rcgen::generate_simple_self_signed([HOSTNAME.to_owned()])?;
+    let self_signed = rcgen::generate_simple_self_signed([HOSTNAME.to_owned()])?;
     let certificate = TlsCertificate {
-        chain_pem: made.cert.pem(),
-        key_pem: made.signing_key.serialize_pem(),
+        chain_pem: self_signed.cert.pem(),
+        key_pem: self_signed.signing_key.serialize_pem(),
     };
     let mut roots = RootCertStore::empty();
-    roots.add(made.cert.der().clone())?;
+    roots.add(self_signed.cert.der().clone())?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
@@ -86,7 +86,7 @@ async fn measure() -> Result<(), Error> {
     let (gateway_port, nginx_port) = (reserve_tcp_port()?.port(), reserve_tcp_port()?.port());
     let tasks = Tasks::default();
     let program = std::env::current_exe()?;
-    let root = GatewayProxyOptions::root(&dir);
+    let root = GatewayProxyOptions::chroot_dir(&dir);
     let pinned = ["taskset", "-c", "0"].map(OsString::from);
     let command = pinned.into_iter().chain([
         program.into(),
@@ -99,10 +99,13 @@ async fn measure() -> Result<(), Error> {
         ..GatewayProxyOptions::new(&dir, None, false)
     };
     let gateway = GatewayProxy::start(options, &tasks);
-    let refused = gateway
+    let unbound_ports = gateway
         .apply(config(gateway_port, backend, certificate.clone()))
         .await;
-    assert!(refused.is_empty(), "the reserved port cannot be bound");
+    assert!(
+        unbound_ports.is_empty(),
+        "the reserved port cannot be bound"
+    );
     let pid = std::fs::read_to_string(dir.join("gateway.pid"))?;
     let pid = pid.split(' ').next().unwrap_or_default().parse()?;
     println!("proxy     requests/s  requests/core-second   p50 µs   p99 µs");
@@ -124,11 +127,14 @@ async fn measure() -> Result<(), Error> {
         println!("nginx is not installed");
     }
     report_added_latency(&tls, gateway_port, backend).await?;
-    for kind in [route_changes::Kind::Ingress, route_changes::Kind::HttpRoute] {
+    for kind in [
+        route_changes::RouteObjectKind::Ingress,
+        route_changes::RouteObjectKind::HttpRoute,
+    ] {
         route_changes::measure(kind, &gateway, backend).await?;
     }
     tasks.stop().await;
-    GatewayProxy::remove(&dir);
+    GatewayProxy::kill_process(&dir);
     std::fs::remove_dir_all(&dir)?;
     Ok(())
 }
@@ -255,27 +261,31 @@ async fn workers_of(master: u32, port: u16) -> Result<Vec<u32>, Error> {
 }
 
 async fn report(name: &str, tls: &TlsConnector, port: u16, processes: &[u32]) -> Result<(), Error> {
-    load(tls, port, WARM_UP).await?;
-    let before = processor_seconds(processes);
+    generate_load(tls, port, WARM_UP).await?;
+    let before = cpu_seconds(processes);
     let started = Instant::now();
-    let mut latencies = load(tls, port, DURATION).await?;
+    let mut latencies = generate_load(tls, port, DURATION).await?;
     let seconds = started.elapsed().as_secs_f64();
-    let used = processor_seconds(processes) - before;
+    let used = cpu_seconds(processes) - before;
     latencies.sort_unstable();
-    let at = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize];
+    let percentile = |share: f64| latencies[((latencies.len() - 1) as f64 * share) as usize];
     let count = latencies.len() as f64;
     println!(
         "{name:<9} {:>10.0} {:>21.0} {:>8} {:>8}",
         count / seconds,
         count / used,
-        at(0.5),
-        at(0.99)
+        percentile(0.5),
+        percentile(0.99)
     );
     Ok(())
 }
 
 /// Sends requests on all connections, each after the previous response. Returns the latencies in microseconds.
-async fn load(tls: &TlsConnector, port: u16, duration: Duration) -> Result<Vec<u32>, Error> {
+async fn generate_load(
+    tls: &TlsConnector,
+    port: u16,
+    duration: Duration,
+) -> Result<Vec<u32>, Error> {
     let end = Instant::now() + duration;
     let clients = (0..CONNECTIONS).map(|_| tokio::spawn(client(tls.clone(), port, end)));
     let mut latencies = Vec::new();
@@ -341,7 +351,7 @@ async fn request_until(
 }
 
 /// The total CPU time of these processes.
-fn processor_seconds(processes: &[u32]) -> f64 {
+fn cpu_seconds(processes: &[u32]) -> f64 {
     let ticks = |pid: &u32| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         let fields = stat.rsplit(") ").next().unwrap_or_default();
@@ -352,5 +362,5 @@ fn processor_seconds(processes: &[u32]) -> f64 {
             .filter_map(|f| f.parse::<f64>().ok());
         times.sum::<f64>()
     };
-    processes.iter().map(ticks).sum::<f64>() / TICKS
+    processes.iter().map(ticks).sum::<f64>() / TICKS_PER_SECOND
 }

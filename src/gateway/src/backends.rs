@@ -90,7 +90,7 @@ impl BackendRef {
         out
     }
 
-    fn port_of<'a>(&self, service: &'a ServiceView) -> Option<&'a ServicePort> {
+    fn find_port<'a>(&self, service: &'a ServiceView) -> Option<&'a ServicePort> {
         let mut ports = service.spec.ports.iter();
         ports.find(|p| {
             let is_wanted = match &self.port {
@@ -105,7 +105,10 @@ impl BackendRef {
     ///
     /// # Errors
     /// The Service or its port is missing, or the Service is of type ExternalName.
-    pub fn check<'a>(&self, service: Option<&'a ServiceView>) -> Result<&'a ServicePort, Problem> {
+    pub fn check_port<'a>(
+        &self,
+        service: Option<&'a ServiceView>,
+    ) -> Result<&'a ServicePort, Problem> {
         let name = &self.service;
         let missing = || Problem::new("ServiceNotFound", format!("Service {name} does not exist"));
         let service = service.ok_or_else(missing)?;
@@ -114,7 +117,7 @@ impl BackendRef {
                 format!("Service {name} has the type ExternalName, which has no endpoints");
             return Err(Problem::new("UnsupportedBackend", message));
         }
-        self.port_of(service).ok_or_else(|| {
+        self.find_port(service).ok_or_else(|| {
             let port = match &self.port {
                 PortRef::Number(number) => number.to_string(),
                 PortRef::Name(name) => format!("{name:?}"),
@@ -131,7 +134,7 @@ impl BackendRef {
         slices: &[Arc<EndpointSliceView>],
         tls: Option<&BackendTls>,
     ) -> Backend {
-        let Ok(port) = self.check(service) else {
+        let Ok(port) = self.check_port(service) else {
             return Backend::default();
         };
         let app_protocol = port.app_protocol.as_deref().unwrap_or_default();
@@ -178,9 +181,9 @@ fn endpoints(port: &str, is_udp: bool, slices: &[Arc<EndpointSliceView>]) -> Vec
             let Some(number) = number.and_then(|p| p.port) else {
                 continue;
             };
-            let wanted = slice.endpoints.iter().filter(|e| is_wanted(e));
+            let selected = slice.endpoints.iter().filter(|e| is_wanted(e));
             // All addresses of an endpoint belong to the same pod.
-            let addresses = wanted.filter_map(|e| e.addresses.first()?.parse::<IpAddr>().ok());
+            let addresses = selected.filter_map(|e| e.addresses.first()?.parse::<IpAddr>().ok());
             found.extend(addresses.map(|ip| SocketAddr::new(ip, number)));
         }
         found.into_iter().take(ENDPOINTS_MAX).collect::<Vec<_>>()

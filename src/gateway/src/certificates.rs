@@ -54,7 +54,7 @@ impl NamedCertificate {
     /// # Errors
     /// A key is missing or is not PEM, or the private key does not match the certificate.
     /// The message is meant to be appended to the name of the Secret.
-    pub fn read(secret: &SecretOrConfigMapView) -> Result<NamedCertificate, String> {
+    pub fn from_secret(secret: &SecretOrConfigMapView) -> Result<NamedCertificate, String> {
         let text = |key: &str| {
             let text = secret_text(secret, key);
             text.ok_or_else(|| format!("has no text in its key {key}"))
@@ -69,7 +69,9 @@ impl NamedCertificate {
             names: ca::subject_alt_names(&chain_pem)
                 .map_err(unreadable)?
                 .dns_names,
-            not_after: Validity::of(&chain_pem).map_err(unreadable)?.not_after,
+            not_after: Validity::from_pem(&chain_pem)
+                .map_err(unreadable)?
+                .not_after,
             certificate: TlsCertificate { chain_pem, key_pem },
         })
     }
@@ -94,7 +96,7 @@ impl NamedCertificate {
 ///
 /// # Errors
 /// The key cannot be generated.
-pub fn self_signed() -> Result<TlsCertificate, kontiki_pki::Error> {
+pub fn self_signed_default() -> Result<TlsCertificate, kontiki_pki::Error> {
     let ca = ca::Ca::create("Kontiki default certificate")?;
     let names = [DEFAULT_NAME.to_owned()];
     let identity = ca.issue(&Profile::server(DEFAULT_NAME, &names, &[]))?;

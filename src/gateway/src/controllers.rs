@@ -17,12 +17,12 @@ use kontiki_base::{Clock, Tasks};
 use kontiki_reconcile::{Api, ChangeTracker, Client, Event, EventRecorder, Informer, Selection};
 
 use crate::certificates;
-use crate::cluster::{PlanObserver, PlanUpdate, PlanUpdater};
 use crate::node::NodeView;
 use crate::plan::{Change, PlanOptions};
+use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
 
 use events::ProblemEventReporter;
-use gateway_status::GatewayStatus;
+use gateway_status::GatewayStatusWriter;
 
 /// The field manager of the writes, and the source of the events.
 const COMPONENT: &str = "kontiki-gateway";
@@ -61,7 +61,7 @@ impl GatewayControllers {
         let options = PlanOptions {
             http_port,
             https_port,
-            default_certificate: certificates::self_signed()?,
+            default_certificate: certificates::self_signed_default()?,
         };
         let (api, group, clock) = (api.clone(), tasks.clone(), clock.clone());
         tasks.spawn_restarting("gateway-status", move || {
@@ -75,7 +75,7 @@ impl GatewayControllers {
             };
             let observer = LeaderObserver {
                 events: ProblemEventReporter::new(recorder.clone()),
-                status: GatewayStatus {
+                status: GatewayStatusWriter {
                     client: client.clone(),
                     nodes: nodes.clone(),
                     clock: clock.clone(),
@@ -106,7 +106,7 @@ impl GatewayControllers {
 
 struct LeaderObserver {
     events: ProblemEventReporter,
-    status: GatewayStatus,
+    status: GatewayStatusWriter,
 }
 
 #[async_trait]
@@ -133,10 +133,10 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::announcement::PORTS_ANNOTATION;
-    use crate::cluster::{ingress_classes, ingresses};
     use crate::gateway_api::{gateway_classes, gateways};
-    use crate::plan::fake::{certificate, secret};
+    use crate::plan::fake::{secret, tls_secret};
+    use crate::plan_updater::{ingress_classes, ingresses};
+    use crate::ports_annotation::PORTS_ANNOTATION;
 
     fn node(name: &str, ip: &str, is_ready: bool) -> Value {
         let status = if is_ready { "True" } else { "False" };
@@ -156,9 +156,9 @@ mod tests {
             object["metadata"]["namespace"] = "shop".into();
             api.put(resource, object);
         };
-        let (_, mut mismatched) = certificate("mismatched", "a.example.com");
+        let (_, mut mismatched) = tls_secret("mismatched", "a.example.com");
         mismatched["data"]["tls.key"] =
-            certificate("other", "a.example.com").1["data"]["tls.key"].take();
+            tls_secret("other", "a.example.com").1["data"]["tls.key"].take();
         put(known::secrets(), mismatched);
         let mut params =
             rcgen::CertificateParams::new(["a.example.com".to_owned()]).expect("valid");
@@ -200,9 +200,9 @@ mod tests {
                 ("expired", "has an expired"),
             ] {
                 let is_expected = |event: &Value| {
-                    let about = &event["involvedObject"];
-                    about["kind"] == kind
-                        && about["name"] == name
+                    let involved = &event["involvedObject"];
+                    involved["kind"] == kind
+                        && involved["name"] == name
                         && event["message"].to_string().contains(text)
                 };
                 api.wait_for(known::events(), "written", |events| {

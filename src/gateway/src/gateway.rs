@@ -8,11 +8,11 @@ use async_trait::async_trait;
 use kontiki_base::{Clock, SystemClock, Tasks};
 use kontiki_reconcile::{Api, Client, EventRecorder, ObjectRef};
 
-use crate::announcement::PortsAnnotator;
 use crate::certificates;
-use crate::cluster::{PlanObserver, PlanUpdate, PlanUpdater};
 use crate::config::GatewayConfig;
 use crate::plan::PlanOptions;
+use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
+use crate::ports_annotation::PortsAnnotator;
 
 /// The configuration of a node's gateway.
 #[derive(Clone, Debug)]
@@ -54,14 +54,14 @@ impl Gateway {
         let plan = PlanOptions {
             http_port: options.http_port,
             https_port: options.https_port,
-            default_certificate: certificates::self_signed()?,
+            default_certificate: certificates::self_signed_default()?,
         };
-        let announcement = PortsAnnotator::start(api, &options.node_name, tasks);
+        let ports_annotator = PortsAnnotator::start(api, &options.node_name, tasks);
         let shared = Arc::new(NodeGateway {
             node_name: options.node_name.clone(),
             proxy,
             events,
-            announcement,
+            ports_annotator,
         });
         let (api, group) = (api.clone(), tasks.clone());
         tasks.spawn_restarting("gateway", move || {
@@ -77,7 +77,7 @@ impl Gateway {
             let observer = NodeObserver {
                 shared: shared.clone(),
                 is_applied: false,
-                refused: BTreeSet::new(),
+                unbound_ports: BTreeSet::new(),
             };
             async move {
                 let _cancel_on_drop = watches.token().clone().drop_guard();
@@ -100,7 +100,7 @@ struct NodeGateway {
     node_name: String,
     proxy: Arc<dyn ConfigReceiver>,
     events: EventRecorder,
-    announcement: PortsAnnotator,
+    ports_annotator: PortsAnnotator,
 }
 
 struct NodeObserver {
@@ -108,26 +108,28 @@ struct NodeObserver {
     /// Whether this observer has sent a configuration to the proxy yet.
     is_applied: bool,
     /// Ports that could not be bound. They are retried with the next change, and once a minute.
-    refused: BTreeSet<u16>,
+    unbound_ports: BTreeSet<u16>,
 }
 
 #[async_trait]
 impl PlanObserver for NodeObserver {
     async fn observe(&mut self, update: PlanUpdate<'_>) {
-        if !update.is_changed && self.is_applied && self.refused.is_empty() {
+        if !update.is_changed && self.is_applied && self.unbound_ports.is_empty() {
             return;
         }
         let started = tokio::time::Instant::now();
         let config = update.plan.config();
         let ports: Vec<u16> = config.listeners.keys().copied().collect();
-        let refused = self.shared.proxy.apply(config.clone()).await;
+        let unbound_ports = self.shared.proxy.apply(config.clone()).await;
         tracing::debug!(hosts = config.hosts.len(), took = ?started.elapsed(), "the gateway configuration is applied");
-        for port in refused.difference(&self.refused) {
-            self.shared.report_refused(*port);
+        for port in unbound_ports.difference(&self.unbound_ports) {
+            self.shared.report_port_in_use(*port);
         }
-        let served = ports.into_iter().filter(|port| !refused.contains(port));
-        self.shared.announcement.set(served.collect());
-        self.refused = refused;
+        let served = ports
+            .into_iter()
+            .filter(|port| !unbound_ports.contains(port));
+        self.shared.ports_annotator.set(served.collect());
+        self.unbound_ports = unbound_ports;
         self.is_applied = true;
     }
 
@@ -135,14 +137,14 @@ impl PlanObserver for NodeObserver {
         // The proxy process and the annotation from before a restart of this process may remain.
         if !self.is_applied {
             self.shared.proxy.apply(GatewayConfig::default()).await;
-            self.shared.announcement.set(Vec::new());
+            self.shared.ports_annotator.set(Vec::new());
             self.is_applied = true;
         }
     }
 }
 
 impl NodeGateway {
-    fn report_refused(&self, port: u16) {
+    fn report_port_in_use(&self, port: u16) {
         tracing::warn!(port, "a gateway port is in use by another process");
         let node_ref = ObjectRef::node(&self.node_name);
         let message =
@@ -161,10 +163,10 @@ mod tests {
     use kontiki_api::catalogue::known;
 
     use super::*;
-    use crate::announcement::PORTS_ANNOTATION;
-    use crate::cluster::{endpoint_slices, ingress_classes, ingresses};
     use crate::config::{HostKey, TlsMode};
-    use crate::plan::fake::{certificate, service};
+    use crate::plan::fake::{service_with_slice, tls_secret};
+    use crate::plan_updater::{endpoint_slices, ingress_classes, ingresses};
+    use crate::ports_annotation::PORTS_ANNOTATION;
 
     /// A proxy that records the last configuration, and reports port 443 as in use.
     struct FakeProxy(watch::Sender<Option<GatewayConfig>>);
@@ -172,14 +174,14 @@ mod tests {
     #[async_trait]
     impl ConfigReceiver for FakeProxy {
         async fn apply(&self, config: GatewayConfig) -> BTreeSet<u16> {
-            let refused = config.listeners.keys().copied().filter(|port| *port == 443);
-            let refused = refused.collect();
+            let unbound_ports = config.listeners.keys().copied().filter(|port| *port == 443);
+            let unbound_ports = unbound_ports.collect();
             self.0.send_replace(Some(config));
-            refused
+            unbound_ports
         }
     }
 
-    fn named(mut object: Value) -> Value {
+    fn in_shop_namespace(mut object: Value) -> Value {
         object["metadata"]["namespace"] = "shop".into();
         object
     }
@@ -219,11 +221,11 @@ mod tests {
         let proxy = Arc::new(FakeProxy(configs));
         Gateway::start(&options, &api.api(), proxy, &tasks).expect("it starts");
 
-        let [(_, web), (_, slice)] = service("web", "10.244.0.5");
-        api.put(known::services(), named(web));
-        api.put(endpoint_slices(), named(slice.clone()));
-        let (_, secret) = certificate("tls", "a.example.com");
-        api.put(known::secrets(), named(secret));
+        let [(_, web), (_, slice)] = service_with_slice("web", "10.244.0.5");
+        api.put(known::services(), in_shop_namespace(web));
+        api.put(endpoint_slices(), in_shop_namespace(slice.clone()));
+        let (_, secret) = tls_secret("tls", "a.example.com");
+        api.put(known::secrets(), in_shop_namespace(secret));
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
         let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
         let spec = json!({
@@ -231,7 +233,7 @@ mod tests {
             "rules": [{"host": "a.example.com", "http": {"paths": paths}}],
             "tls": [{"hosts": ["a.example.com"], "secretName": "tls"}],
         });
-        let ingress = named(json!({"metadata": {"name": "web"}, "spec": spec}));
+        let ingress = in_shop_namespace(json!({"metadata": {"name": "web"}, "spec": spec}));
         api.put(ingresses(), ingress);
 
         let key = HostKey {
@@ -256,15 +258,15 @@ mod tests {
             |events: &[Value]| events.iter().any(|e| e["reason"] == "GatewayPortInUse");
         api.wait_for(known::events(), "written", is_reported).await;
 
-        let mut relabelled = named(slice);
+        let mut relabelled = in_shop_namespace(slice);
         relabelled["metadata"]["labels"]["kubernetes.io/service-name"] = "other".into();
         api.put(endpoint_slices(), relabelled);
-        let has_left = |config: &Option<GatewayConfig>| {
+        let has_no_endpoints = |config: &Option<GatewayConfig>| {
             let config = config.as_ref();
             config.is_some_and(|c| c.backends["shop/web:80"].endpoints.is_empty())
         };
-        let left = tokio::time::timeout(limit, applied.wait_for(has_left)).await;
-        drop(left.expect("in time").expect("the sender lives"));
+        let removed = tokio::time::timeout(limit, applied.wait_for(has_no_endpoints)).await;
+        drop(removed.expect("in time").expect("the sender lives"));
 
         api.remove(ingresses(), "shop", "web");
         let is_empty = |config: &Option<GatewayConfig>| *config == Some(GatewayConfig::default());

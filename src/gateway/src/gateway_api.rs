@@ -21,7 +21,7 @@ use crate::views::gateway_api::{Reference, RouteKind};
 /// The API group.
 pub const GROUP: &str = "gateway.networking.k8s.io";
 /// The name of the GatewayClass that clusters have from the start.
-pub const CLASS: &str = "kontiki";
+pub const CLASS_NAME: &str = "kontiki";
 
 /// The resource of routes of a kind.
 pub fn route_resource(kind: RouteKind) -> &'static Resource {
@@ -74,7 +74,11 @@ fn resource(
 }
 
 /// Whether an object of this kind and namespace may refer to another one: it is in the same namespace, or a ReferenceGrant allows it.
-fn may_refer(from: (&str, &str), to: (&str, &ObjectName), objects: &dyn Objects) -> bool {
+fn is_reference_permitted(
+    from: (&str, &str),
+    to: (&str, &ObjectName),
+    objects: &dyn Objects,
+) -> bool {
     let ((from_kind, from_namespace), (to_kind, to)) = (from, to);
     if from_namespace == to.namespace {
         return true;
@@ -88,23 +92,23 @@ fn may_refer(from: (&str, &str), to: (&str, &ObjectName), objects: &dyn Objects)
         (&*text(&r.group), &*text(&r.kind)) == ("", to_kind)
             && (r.name.is_empty() || r.name == to.name)
     };
-    let grants = objects.grants(&to.namespace);
+    let grants = objects.reference_grants(&to.namespace);
     let mut grants = grants.iter();
     grants.any(|g| g.spec.from.iter().any(is_from) && g.spec.to.iter().any(is_to))
 }
 
 /// Whether `wider` matches `hostname`: `*.example.com` matches `www.example.com` and `*.www.example.com`, and the empty name matches all.
-pub fn covers(wider: &str, hostname: &str) -> bool {
+pub fn hostname_covers(wider: &str, hostname: &str) -> bool {
     let domain = wider.strip_prefix('*');
     let is_below = |domain: &str| hostname.len() > domain.len() && hostname.ends_with(domain);
     wider.is_empty() || wider == hostname || domain.is_some_and(is_below)
 }
 
 /// The intersection of two hostnames, which may be wildcards; `None` if they are disjoint.
-fn intersection(a: &str, b: &str) -> Option<String> {
-    if covers(a, b) {
+fn hostname_intersection(a: &str, b: &str) -> Option<String> {
+    if hostname_covers(a, b) {
         Some(b.to_owned())
     } else {
-        covers(b, a).then(|| a.to_owned())
+        hostname_covers(b, a).then(|| a.to_owned())
     }
 }

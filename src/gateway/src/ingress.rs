@@ -36,7 +36,7 @@ const ROUTES_MAX: usize = 10_000;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct IngressPlan {
     /// The creation time of the Ingress. In a conflict, the older Ingress wins.
-    pub created: String,
+    pub created_at: String,
     /// The Ingress's routes and certificate per hostname; the empty name stands for all hostnames.
     pub hosts: BTreeMap<String, IngressHost>,
     /// The backends that the routes refer to.
@@ -57,7 +57,7 @@ pub struct IngressHost {
     /// Whether `spec.tls` lists the hostname, even if the certificate is missing or expired.
     pub has_tls: bool,
     /// The route for requests that no other route matches.
-    pub fallback: Option<IngressRoute>,
+    pub default_route: Option<IngressRoute>,
 }
 
 /// A route of an Ingress.
@@ -77,7 +77,7 @@ pub fn translate(
     secret: &dyn Fn(&ObjectName) -> ReferencedObjectState,
     now: Timestamp,
 ) -> IngressPlan {
-    let (settings, problems) = Settings::read(&ingress.metadata.annotations);
+    let (settings, problems) = Settings::from_annotations(&ingress.metadata.annotations);
     let mut translation = Translation {
         ingress,
         object: ObjectName::of(&ingress.metadata),
@@ -86,7 +86,7 @@ pub fn translate(
         secret,
         now,
         plan: IngressPlan {
-            created: ingress
+            created_at: ingress
                 .metadata
                 .creation_timestamp
                 .clone()
@@ -94,7 +94,7 @@ pub fn translate(
             problems,
             ..IngressPlan::default()
         },
-        rules: 0,
+        route_count: 0,
     };
     translation.filters = translation.access_filters();
     translation.run();
@@ -111,7 +111,7 @@ struct Translation<'a> {
     now: Timestamp,
     plan: IngressPlan,
     /// The number of routes so far.
-    rules: usize,
+    route_count: usize,
 }
 
 impl Translation<'_> {
@@ -123,10 +123,10 @@ impl Translation<'_> {
                 continue;
             }
             for path in rule.http.iter().flat_map(|h| &h.paths) {
-                let condition = paths::condition(&path.path, &path.path_type, &self.settings);
+                let condition = paths::path_match(&path.path, &path.path_type, &self.settings);
                 let Some(condition) = condition else {
                     let message = format!("path {:?} is not a valid regular expression", path.path);
-                    self.problem("InvalidPath", message);
+                    self.add_problem("InvalidPath", message);
                     continue;
                 };
                 let rewrite = paths::rewrite(&path.path, &self.settings);
@@ -147,28 +147,28 @@ impl Translation<'_> {
                     .extend(self.routes(condition, rewrite, &path.backend));
             }
             if let Some(root) = self.settings.app_root.clone() {
-                host.routes.extend(self.app_root(root));
+                host.routes.extend(self.app_root_route(root));
             }
             if let Some(backend) = &spec.default_backend {
-                host.fallback = self.routes(PathMatch::default(), None, backend).pop();
+                host.default_route = self.routes(PathMatch::default(), None, backend).pop();
             }
             self.add_host(&rule.host, &host);
         }
         if let (true, Some(backend)) = (spec.rules.is_empty(), &spec.default_backend) {
             let fallback = self.routes(PathMatch::default(), None, backend).pop();
             let host = IngressHost {
-                fallback,
+                default_route: fallback,
                 ..IngressHost::default()
             };
             self.add_host("", &host);
         }
-        if self.rules > ROUTES_MAX {
+        if self.route_count > ROUTES_MAX {
             let message = format!("only the first {ROUTES_MAX} paths have an effect");
-            self.problem("TooManyPaths", message);
+            self.add_problem("TooManyPaths", message);
         }
     }
 
-    fn problem(&mut self, reason: &'static str, message: String) {
+    fn add_problem(&mut self, reason: &'static str, message: String) {
         let problem = Problem::new(reason, message);
         if !self.plan.problems.contains(&problem) {
             self.plan.problems.push(problem);
@@ -185,15 +185,18 @@ impl Translation<'_> {
         for name in std::iter::once(hostname.to_owned()).chain(aliases) {
             let name = name.to_lowercase();
             if !is_hostname(&name) {
-                self.problem("InvalidHostname", format!("{name:?} is no hostname"));
+                self.add_problem("InvalidHostname", format!("{name:?} is no hostname"));
                 continue;
             }
             let certificate = self.certificate(&name);
             let mut entries = self.ingress.spec.tls.iter();
-            let has_tls = entries.any(|tls| names_host(tls, &name));
+            let has_tls = entries.any(|tls| lists_host(tls, &name));
             let merged = self.plan.hosts.entry(name).or_default();
             merged.routes.extend(host.routes.iter().cloned());
-            merged.fallback = merged.fallback.take().or_else(|| host.fallback.clone());
+            merged.default_route = merged
+                .default_route
+                .take()
+                .or_else(|| host.default_route.clone());
             merged.certificate = certificate;
             merged.has_tls = has_tls;
         }
@@ -202,20 +205,20 @@ impl Translation<'_> {
     /// The filters that restrict access.
     fn access_filters(&mut self) -> Vec<Filter> {
         let mut out = Vec::new();
-        if self.settings.is_denied {
+        if self.settings.denies_all_requests {
             out.push(Filter::Respond(503));
         }
-        if let Some(ranges) = self.settings.sources.clone() {
+        if let Some(ranges) = self.settings.allowed_source_ranges.clone() {
             out.push(Filter::AllowSources(ranges));
         }
         if let Some(auth) = self.settings.auth.clone() {
-            match self.users(&auth) {
+            match self.htpasswd_lines(&auth) {
                 Ok(users) => out.push(Filter::BasicAuth {
                     realm: auth.realm,
                     users,
                 }),
                 Err(message) => {
-                    self.problem("InvalidAuthSecret", message);
+                    self.add_problem("InvalidAuthSecret", message);
                     out.push(Filter::Respond(503));
                 }
             }
@@ -227,7 +230,7 @@ impl Translation<'_> {
     }
 
     /// The lines of an htpasswd file.
-    fn users(&mut self, auth: &AuthSettings) -> Result<Vec<String>, String> {
+    fn htpasswd_lines(&mut self, auth: &AuthSettings) -> Result<Vec<String>, String> {
         let name = ObjectName::new(&self.object.namespace, &auth.secret);
         let state = (self.secret)(&name);
         self.plan.secrets.insert(name.clone());
@@ -249,7 +252,7 @@ impl Translation<'_> {
     /// The certificate for a hostname: from the `spec.tls` entry that lists it, or from an entry without hosts whose certificate covers it.
     fn certificate(&mut self, hostname: &str) -> Option<TlsCertificate> {
         let entries = &self.ingress.spec.tls;
-        let named = entries.iter().find(|tls| names_host(tls, hostname));
+        let named = entries.iter().find(|tls| lists_host(tls, hostname));
         let unnamed = || entries.iter().filter(|tls| tls.hosts.is_empty());
         let candidates = named.into_iter().chain(unnamed());
         for tls in candidates.filter(|tls| !tls.secret_name.is_empty()) {
@@ -259,7 +262,7 @@ impl Translation<'_> {
             let read = match &state {
                 ReferencedObjectState::Unknown => continue,
                 ReferencedObjectState::Missing => Err("does not exist".to_owned()),
-                ReferencedObjectState::Found(secret) => NamedCertificate::read(secret),
+                ReferencedObjectState::Found(secret) => NamedCertificate::from_secret(secret),
             };
             let usable = read.and_then(|certificate| {
                 if certificate.has_expired(self.now) {
@@ -274,7 +277,7 @@ impl Translation<'_> {
                 Ok(certificate) => return Some(certificate),
                 Err(why) => {
                     let message = format!("Secret {name} {why}; the default certificate is used");
-                    self.problem("InvalidCertificate", message);
+                    self.add_problem("InvalidCertificate", message);
                 }
             }
         }
@@ -288,8 +291,8 @@ impl Translation<'_> {
         rewrite: Option<Filter>,
         backend: &IngressBackend,
     ) -> Vec<IngressRoute> {
-        self.rules += 1;
-        if self.rules > ROUTES_MAX {
+        self.route_count += 1;
+        if self.route_count > ROUTES_MAX {
             return Vec::new();
         }
         let mut filters = self.filters.clone();
@@ -309,8 +312,8 @@ impl Translation<'_> {
                 })
             };
             let all_headers = [cors.headers.clone(), cors.preflight_headers].concat();
-            let answer = vec![changes(all_headers), Filter::Respond(204)];
-            out.push(self.route(matches, answer, Vec::new()));
+            let preflight_filters = vec![changes(all_headers), Filter::Respond(204)];
+            out.push(self.route(matches, preflight_filters, Vec::new()));
             filters.push(changes(cors.headers));
         }
         let matches = RequestMatch {
@@ -328,7 +331,7 @@ impl Translation<'_> {
                 let (kind, name) = (&resource.kind, &resource.name);
                 let message =
                     format!("{kind} {name} is not a supported backend; only Services are");
-                self.problem("UnsupportedBackend", message);
+                self.add_problem("UnsupportedBackend", message);
             }
             filters.push(Filter::Respond(503));
         }
@@ -342,8 +345,8 @@ impl Translation<'_> {
         filters: Vec<Filter>,
         backends: Vec<WeightedBackend>,
     ) -> IngressRoute {
-        let created = &self.plan.created;
-        let precedence = Precedence::new(&matches, created, &self.object, self.rules);
+        let created = &self.plan.created_at;
+        let precedence = Precedence::new(&matches, created, &self.object, self.route_count);
         let route = HttpRoute {
             source: format!("Ingress {}", self.object),
             matches,
@@ -382,7 +385,7 @@ impl Translation<'_> {
     }
 
     /// Redirects requests for `/`.
-    fn app_root(&self, root: String) -> Option<IngressRoute> {
+    fn app_root_route(&self, root: String) -> Option<IngressRoute> {
         if self.settings.canary.is_some() {
             return None;
         }
@@ -400,7 +403,7 @@ impl Translation<'_> {
 }
 
 /// Whether an entry of `spec.tls` names the hostname, or a wildcard for it.
-fn names_host(tls: &IngressTls, hostname: &str) -> bool {
+fn lists_host(tls: &IngressTls, hostname: &str) -> bool {
     let mut names = tls.hosts.iter().map(|h| h.to_lowercase());
     names.any(|h| h == hostname || covers(&h, hostname))
 }

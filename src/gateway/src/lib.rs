@@ -8,22 +8,22 @@
 //! - Without an Ingress or Gateway to serve, Services and endpoints are not watched, and the proxy listens on no ports.
 //! - Nodes read only the Secrets that routes refer to, each by name.
 
-mod announcement;
 pub mod backends;
 pub mod certificates;
-mod cluster;
 pub mod config;
 mod controllers;
-mod data_objects;
 mod gateway;
 pub mod gateway_api;
 pub mod ingress;
 mod node;
 pub mod objects;
 pub mod plan;
+mod plan_updater;
+mod ports_annotation;
 pub mod precedence;
 pub mod problem;
 pub mod proxy;
+mod referenced_objects;
 pub mod supervisor;
 pub mod views;
 

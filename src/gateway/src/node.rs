@@ -9,7 +9,7 @@ use kontiki_base::IpFamily;
 use kontiki_reconcile::View;
 use serde::Deserialize;
 
-use crate::announcement::PORTS_ANNOTATION;
+use crate::ports_annotation::PORTS_ANNOTATION;
 
 /// A Node.
 #[derive(Clone, Debug, Default, Deserialize)]

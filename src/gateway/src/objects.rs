@@ -33,7 +33,7 @@ pub trait Objects {
     /// A route.
     fn route(&self, kind: RouteKind, name: &ObjectName) -> Option<Arc<RouteView>>;
     /// The ReferenceGrants of a namespace.
-    fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrantView>>;
+    fn reference_grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrantView>>;
     /// The BackendTLSPolicies of a namespace; all of them for an empty name.
     fn tls_policies(&self, namespace: &str) -> Vec<Arc<BackendTlsPolicyView>>;
     /// A ConfigMap that a BackendTLSPolicy refers to.

@@ -20,11 +20,11 @@ use crate::config::{
 };
 use crate::gateway_api::listeners::Listeners;
 use crate::gateway_api::state::{GatewayState, RouteId};
-use crate::gateway_api::{backend_tls, covers, routes};
+use crate::gateway_api::{backend_tls, hostname_covers, routes};
 use crate::ingress::class::ServedClasses;
 use crate::ingress::{self, IngressHost, IngressPlan};
 use crate::objects::Objects;
-use crate::precedence::{RankedRoute, ordered};
+use crate::precedence::{RankedRoute, sort_by_precedence};
 use crate::problem::Problem;
 use crate::views::ObjectName;
 use crate::views::gateway_api::RouteKind;
@@ -55,7 +55,7 @@ pub enum Change {
     /// A Node. The configuration does not depend on Nodes, but the status of objects does.
     Nodes,
     /// Time has passed: certificates may have expired.
-    Time,
+    TimeElapsed,
 }
 
 /// Ports and certificate of Ingresses.
@@ -80,10 +80,10 @@ pub struct GatewayPlan {
     ingresses: BTreeMap<ObjectName, IngressPlan>,
     gateways: GatewayState,
     /// The Ingresses that contribute to each hostname.
-    by_host: BTreeMap<String, BTreeSet<ObjectName>>,
+    ingresses_by_host: BTreeMap<String, BTreeSet<ObjectName>>,
     config_maps: BTreeSet<ObjectName>,
     /// How many objects use each backend.
-    backends: BTreeMap<BackendRef, usize>,
+    backend_ref_counts: BTreeMap<BackendRef, usize>,
     /// The conflicts between the objects of each hostname.
     host_problems: BTreeMap<String, Vec<(ObjectName, Problem)>>,
     config: GatewayConfig,
@@ -97,9 +97,9 @@ impl GatewayPlan {
             classes: ServedClasses::default(),
             ingresses: BTreeMap::new(),
             gateways: GatewayState::default(),
-            by_host: BTreeMap::new(),
+            ingresses_by_host: BTreeMap::new(),
             config_maps: BTreeSet::new(),
-            backends: BTreeMap::new(),
+            backend_ref_counts: BTreeMap::new(),
             host_problems: BTreeMap::new(),
             config: GatewayConfig::default(),
         }
@@ -145,7 +145,7 @@ impl GatewayPlan {
         let mut out = plan.problems.clone();
         for backend in &plan.backends {
             let service = objects.service(&backend.service);
-            out.extend(backend.check(service.as_deref()).err());
+            out.extend(backend.check_port(service.as_deref()).err());
         }
         let host_conflicts = plan.hosts.keys().filter_map(|h| self.host_problems.get(h));
         let conflicts = host_conflicts
@@ -166,7 +166,7 @@ impl GatewayPlan {
     ) -> bool {
         let mut hosts = BTreeSet::new();
         let had_ingresses = !self.ingresses.is_empty();
-        for name in self.concerned_ingresses(changes, objects) {
+        for name in self.affected_ingresses(changes, objects) {
             self.set_ingress(&name, objects, now, &mut hosts);
         }
         let has_ingresses = !self.ingresses.is_empty();
@@ -176,9 +176,9 @@ impl GatewayPlan {
         }
         let are_ports_changed = had_ingresses != has_ingresses;
         self.update_gateways(changes, are_ports_changed, objects, now, &mut hosts);
-        self.add_narrower_hosts(&mut hosts);
+        self.add_hosts_under_wildcards(&mut hosts);
         for host in &hosts {
-            self.rebuild(host);
+            self.rebuild_host(host);
         }
         let mut is_changed = !hosts.is_empty();
         let mut services: BTreeSet<ObjectName> = BTreeSet::new();
@@ -189,7 +189,7 @@ impl GatewayPlan {
                 }
                 Change::TlsPolicies | Change::ConfigMap(_) => {
                     self.config_maps = backend_tls::config_maps(&objects.tls_policies(""));
-                    services.extend(self.backends.keys().map(|b| b.service.clone()));
+                    services.extend(self.backend_ref_counts.keys().map(|b| b.service.clone()));
                 }
                 _ => {}
             }
@@ -201,7 +201,7 @@ impl GatewayPlan {
     }
 
     /// The Ingresses that have to be translated again.
-    fn concerned_ingresses(
+    fn affected_ingresses(
         &mut self,
         changes: &BTreeSet<Change>,
         objects: &dyn Objects,
@@ -210,7 +210,7 @@ impl GatewayPlan {
         for change in changes {
             match change {
                 Change::IngressClasses => {
-                    let classes = ServedClasses::of(&objects.ingress_classes());
+                    let classes = ServedClasses::from_classes(&objects.ingress_classes());
                     if classes != self.classes {
                         self.classes = classes;
                         let all = objects.ingresses();
@@ -225,7 +225,7 @@ impl GatewayPlan {
                     let using = using.filter(|(_, i)| i.secrets.contains(secret));
                     out.extend(using.map(|(name, _)| name.clone()));
                 }
-                Change::Time => {
+                Change::TimeElapsed => {
                     let using = self.ingresses.iter();
                     let using = using.filter(|(_, i)| !i.secrets.is_empty());
                     out.extend(using.map(|(name, _)| name.clone()));
@@ -246,38 +246,40 @@ impl GatewayPlan {
         hosts: &mut BTreeSet<String>,
     ) {
         let secrets = &self.gateways.listeners().secrets;
-        let concerns_listeners = |change: &Change| match change {
+        let affects_listeners = |change: &Change| match change {
             Change::Gateways => true,
-            Change::Time => !secrets.is_empty(),
+            Change::TimeElapsed => !secrets.is_empty(),
             Change::Secret(name) => secrets.contains(name),
             _ => false,
         };
         // ReferenceGrants and Namespaces affect routes even if no listener has changed.
-        let mut are_all_concerned = changes.contains(&Change::Gateways)
+        let mut are_all_routes_affected = changes.contains(&Change::Gateways)
             || (changes.contains(&Change::Namespaces)
                 && self.gateways.listeners().uses_namespace_selector());
-        if are_ports_changed || changes.iter().any(concerns_listeners) {
-            let listeners = Listeners::of(objects, &self.ingress_ports(), now);
-            are_all_concerned |= self.gateways.set_listeners(listeners, hosts);
+        if are_ports_changed || changes.iter().any(affects_listeners) {
+            let listeners = Listeners::validate(objects, &self.ingress_ports(), now);
+            are_all_routes_affected |= self.gateways.set_listeners(listeners, hosts);
         }
-        let mut concerned: BTreeSet<RouteId> = BTreeSet::new();
+        let mut affected_routes: BTreeSet<RouteId> = BTreeSet::new();
         for change in changes {
             match change {
                 Change::Route(id) => {
-                    concerned.insert(id.clone());
+                    affected_routes.insert(id.clone());
                 }
-                Change::Service(name) => concerned.extend(self.gateways.routes_to_service(name)),
+                Change::Service(name) => {
+                    affected_routes.extend(self.gateways.routes_to_service(name))
+                }
                 _ => {}
             }
         }
-        if are_all_concerned {
-            concerned.extend(self.gateways.routes().keys().cloned());
+        if are_all_routes_affected {
+            affected_routes.extend(self.gateways.routes().keys().cloned());
             for kind in RouteKind::ALL {
                 let all = objects.routes(kind);
-                concerned.extend(all.iter().map(|r| (kind, ObjectName::of(&r.metadata))));
+                affected_routes.extend(all.iter().map(|r| (kind, ObjectName::of(&r.metadata))));
             }
         }
-        for id in concerned {
+        for id in affected_routes {
             let route = objects.route(id.0, &id.1);
             let listeners = self.gateways.listeners();
             let new = route.map(|r| routes::attach(id.0, &r, listeners, objects));
@@ -292,14 +294,17 @@ impl GatewayPlan {
 
     /// Adds the hostnames that a changed wildcard matches, because they inherit its routes. Likewise, every hostname inherits the default
     /// backends of catch-all Ingresses.
-    fn add_narrower_hosts(&self, hosts: &mut BTreeSet<String>) {
-        let wide = hosts.iter().filter(|h| h.is_empty() || h.starts_with('*'));
-        let wide: Vec<String> = wide.cloned().collect();
-        if wide.is_empty() {
+    fn add_hosts_under_wildcards(&self, hosts: &mut BTreeSet<String>) {
+        let wildcards = hosts.iter().filter(|h| h.is_empty() || h.starts_with('*'));
+        let wildcards: Vec<String> = wildcards.cloned().collect();
+        if wildcards.is_empty() {
             return;
         }
-        let known = self.by_host.keys().chain(self.gateways.hostnames());
-        let narrower = known.filter(|host| wide.iter().any(|w| covers(w, host)));
+        let known = self
+            .ingresses_by_host
+            .keys()
+            .chain(self.gateways.hostnames());
+        let narrower = known.filter(|host| wildcards.iter().any(|w| hostname_covers(w, host)));
         hosts.extend(narrower.cloned());
     }
 
@@ -311,7 +316,7 @@ impl GatewayPlan {
         now: Timestamp,
         hosts: &mut BTreeSet<String>,
     ) {
-        let ingress = objects.ingress(name).filter(|i| self.classes.includes(i));
+        let ingress = objects.ingress(name).filter(|i| self.classes.serves(i));
         let new = ingress.map(|i| ingress::translate(&i, &|secret| objects.secret(secret), now));
         let old = self.ingresses.remove(name);
         if old == new {
@@ -326,7 +331,7 @@ impl GatewayPlan {
                 self.release_backend(backend);
             }
             for host in old.hosts.into_keys() {
-                if let Some(ingress_names) = self.by_host.get_mut(&host) {
+                if let Some(ingress_names) = self.ingresses_by_host.get_mut(&host) {
                     ingress_names.remove(name);
                 }
                 hosts.insert(host);
@@ -334,7 +339,7 @@ impl GatewayPlan {
         }
         if let Some(new) = new {
             for host in new.hosts.keys() {
-                let ingress_names = self.by_host.entry(host.clone()).or_default();
+                let ingress_names = self.ingresses_by_host.entry(host.clone()).or_default();
                 ingress_names.insert(name.clone());
                 hosts.insert(host.clone());
             }
@@ -343,7 +348,7 @@ impl GatewayPlan {
     }
 
     fn add_backend(&mut self, backend: &BackendRef, objects: &dyn Objects) {
-        let users = self.backends.entry(backend.clone()).or_default();
+        let users = self.backend_ref_counts.entry(backend.clone()).or_default();
         *users += 1;
         if *users == 1 {
             self.resolve_backend(backend, objects);
@@ -351,12 +356,12 @@ impl GatewayPlan {
     }
 
     fn release_backend(&mut self, backend: &BackendRef) {
-        let Some(users) = self.backends.get_mut(backend) else {
+        let Some(users) = self.backend_ref_counts.get_mut(backend) else {
             return;
         };
         *users -= 1;
         if *users == 0 {
-            self.backends.remove(backend);
+            self.backend_ref_counts.remove(backend);
             self.config.backends.remove(&backend.name());
         }
     }
@@ -364,7 +369,7 @@ impl GatewayPlan {
     fn resolve_backend(&mut self, backend: &BackendRef, objects: &dyn Objects) -> bool {
         let service = objects.service(&backend.service);
         let slices = objects.endpoint_slices(&backend.service);
-        let new = match backend_tls::settings(backend, service.as_deref(), objects) {
+        let new = match backend_tls::for_backend(backend, service.as_deref(), objects) {
             // A backend with an invalid TLS policy cannot be verified, so it gets no requests.
             Some(Err(_)) => Backend::default(),
             Some(Ok(tls)) => backend.resolve(service.as_deref(), &slices, Some(&tls)),
@@ -386,7 +391,10 @@ impl GatewayPlan {
             protocol: ProtocolChoice::FromAppProtocol,
             cookie: None,
         };
-        let from = self.backends.range(first..).map(|(backend, _)| backend);
+        let from = self
+            .backend_ref_counts
+            .range(first..)
+            .map(|(backend, _)| backend);
         let of_service = from.take_while(|b| b.service == *service);
         let of_service: Vec<BackendRef> = of_service.cloned().collect();
         let changed = of_service.iter().map(|b| self.resolve_backend(b, objects));
@@ -394,11 +402,11 @@ impl GatewayPlan {
     }
 
     /// The entries that Ingresses have for a hostname, oldest first.
-    fn parts(&self, host: &str) -> Vec<(&ObjectName, &IngressHost)> {
-        let names = self.by_host.get(host).into_iter().flatten();
+    fn ingress_entries(&self, host: &str) -> Vec<(&ObjectName, &IngressHost)> {
+        let names = self.ingresses_by_host.get(host).into_iter().flatten();
         let found = names.filter_map(|name| self.ingresses.get_key_value(name));
         let mut found: Vec<_> = found.collect();
-        found.sort_by_key(|(name, plan)| (&plan.created, *name));
+        found.sort_by_key(|(name, plan)| (&plan.created_at, *name));
         let parts = found.into_iter();
         parts
             .filter_map(|(name, plan)| Some((name, plan.hosts.get(host)?)))
@@ -406,16 +414,17 @@ impl GatewayPlan {
     }
 
     /// Computes the virtual hosts of a hostname on all ports.
-    fn rebuild(&mut self, host: &str) {
-        let parts = self.parts(host);
-        let for_all = if host.is_empty() {
+    fn rebuild_host(&mut self, host: &str) {
+        let entries = self.ingress_entries(host);
+        let catch_all_entries = if host.is_empty() {
             Vec::new()
         } else {
-            self.parts("")
+            self.ingress_entries("")
         };
-        let ingress_hosts = ingress::virtual_hosts(&parts, &for_all, self.options.https_port);
-        let has_parts = !parts.is_empty();
-        let serves_ingresses = has_parts || (host.is_empty() && !self.ingresses.is_empty());
+        let ingress_hosts =
+            ingress::virtual_hosts(&entries, &catch_all_entries, self.options.https_port);
+        let has_entries = !entries.is_empty();
+        let serves_ingresses = has_entries || (host.is_empty() && !self.ingresses.is_empty());
         let mut problems = ingress_hosts.problems;
         let has_certificate = ingress_hosts.certificate.is_some();
         let mut ports: BTreeMap<u16, VirtualHostParts> = BTreeMap::new();
@@ -432,14 +441,14 @@ impl GatewayPlan {
             );
         }
         for port in self.gateways.ports().into_keys() {
-            if let Some(found) = self.gateways.host(port, host) {
-                let (tls, routes, wider) = ports.entry(port).or_default();
+            if let Some(found) = self.gateways.listener_host(port, host) {
+                let (tls, routes, wildcard_routes) = ports.entry(port).or_default();
                 // The certificate of a listener takes precedence over the default certificate.
                 if !has_certificate || tls.is_none() {
                     *tls = found.tls.or(tls.take());
                 }
                 routes.extend(found.routes);
-                *wider = found.wildcard_routes;
+                *wildcard_routes = found.wildcard_routes;
             }
         }
         let mut known_ports: BTreeSet<u16> = self.config.listeners.keys().copied().collect();
@@ -451,8 +460,8 @@ impl GatewayPlan {
             let hostname = host.to_owned();
             self.config.hosts.remove(&HostKey { port, hostname });
         }
-        for (port, (tls, routes, wider)) in ports {
-            let (mut routes, conflicts) = ordered(routes);
+        for (port, (tls, routes, wildcard_routes)) in ports {
+            let (mut routes, conflicts) = sort_by_precedence(routes);
             let ingress_conflicts = conflicts
                 .into_iter()
                 .filter(|c| c.source.starts_with("Ingress "));
@@ -463,15 +472,19 @@ impl GatewayPlan {
                 );
                 (c.object, Problem::new("Conflict", message))
             }));
-            routes.extend(wider.into_iter().flat_map(|group| ordered(group).0));
+            routes.extend(
+                wildcard_routes
+                    .into_iter()
+                    .flat_map(|group| sort_by_precedence(group).0),
+            );
             let hostname = host.to_owned();
             let virtual_host = VirtualHost { tls, routes };
             self.config
                 .hosts
                 .insert(HostKey { port, hostname }, virtual_host);
         }
-        if !has_parts {
-            self.by_host.remove(host);
+        if !has_entries {
+            self.ingresses_by_host.remove(host);
         }
         if problems.is_empty() {
             self.host_problems.remove(host);
@@ -497,7 +510,7 @@ impl GatewayPlan {
     fn set_listeners(&mut self) -> bool {
         let mut listeners = self.gateways.ports();
         listeners.extend(self.ingress_ports());
-        let streams = self.gateways.streams();
+        let streams = self.gateways.stream_backends();
         let config = &mut self.config;
         let is_changed = (&config.listeners, &config.streams) != (&listeners, &streams);
         (config.listeners, config.streams) = (listeners, streams);

@@ -17,10 +17,10 @@ pub struct Precedence {
     headers: Reverse<usize>,
     parameters: Reverse<usize>,
     /// The creation time of the object, as RFC 3339 text.
-    created: String,
+    created_at: String,
     object: ObjectName,
     /// The index of the rule in its object.
-    rule: usize,
+    rule_index: usize,
 }
 
 impl Precedence {
@@ -32,9 +32,9 @@ impl Precedence {
             is_any_method: matches.method.is_none(),
             headers: Reverse(matches.headers.len()),
             parameters: Reverse(matches.query.len()),
-            created: created.to_owned(),
+            created_at: created.to_owned(),
             object: object.clone(),
-            rule,
+            rule_index: rule,
         }
     }
 
@@ -46,7 +46,7 @@ impl Precedence {
     /// The precedence of a route of the same rule with other conditions.
     #[must_use]
     pub fn with_conditions(&self, matches: &RequestMatch) -> Precedence {
-        Precedence::new(matches, &self.created, &self.object, self.rule)
+        Precedence::new(matches, &self.created_at, &self.object, self.rule_index)
     }
 }
 
@@ -73,7 +73,7 @@ pub struct Conflict {
 }
 
 /// Sorts the routes by precedence. If several have the same conditions, only the first is kept.
-pub fn ordered(mut routes: Vec<RankedRoute>) -> (Vec<HttpRoute>, Vec<Conflict>) {
+pub fn sort_by_precedence(mut routes: Vec<RankedRoute>) -> (Vec<HttpRoute>, Vec<Conflict>) {
     routes.sort_by(|a, b| a.precedence.cmp(&b.precedence));
     let mut first: HashMap<RequestMatch, (ObjectName, String)> = HashMap::new();
     let (mut out, mut conflicts) = (Vec::with_capacity(routes.len()), Vec::new());

@@ -50,7 +50,7 @@ use crate::config::{HostKey, ListenerProtocol};
 use backends::{Backends, SharedBackend, WeightedChoice};
 use changes::Change;
 use hosts::{Host, HostTable};
-use limits::{CONNECTIONS_MAX, DRAIN_TIMEOUT, IDLE_TIMEOUT, MIRRORED_MAX};
+use limits::{CONNECTIONS_MAX, DRAIN_TIMEOUT, IDLE_TIMEOUT, MIRRORED_REQUESTS_MAX};
 use server_tls::ServerTls;
 use stats::Stats;
 pub use trusted_proxies::TrustedProxies;
@@ -58,7 +58,7 @@ pub use trusted_proxies::TrustedProxies;
 /// A proxy that runs in this process.
 #[derive(Debug)]
 pub struct Proxy {
-    shared: Arc<Shared>,
+    shared: Arc<ProxyState>,
     runtime: Handle,
     changed_hosts: Mutex<Vec<(HostKey, Option<Arc<Host>>)>>,
     listeners: Mutex<HashMap<u16, CancellationToken>>,
@@ -66,17 +66,17 @@ pub struct Proxy {
 
 /// The state that all connections share.
 #[derive(Debug)]
-struct Shared {
+struct ProxyState {
     hosts: RwLock<HostTable>,
-    streams: RwLock<HashMap<u16, WeightedChoice<Arc<SharedBackend>>>>,
+    stream_backends: RwLock<HashMap<u16, WeightedChoice<Arc<SharedBackend>>>>,
     backends: Backends,
     tls: ServerTls,
     trusted_proxies: TrustedProxies,
     stats: Arc<Stats>,
     tasks: Tasks,
     /// One permit per open connection.
-    slots: Arc<Semaphore>,
-    mirrored: Arc<Semaphore>,
+    connection_permits: Arc<Semaphore>,
+    mirror_permits: Arc<Semaphore>,
     /// When cancelled, connections close after their current request.
     draining: CancellationToken,
     /// A lock-free copy of the state of `draining`.
@@ -90,25 +90,25 @@ impl Proxy {
         trusted_proxies: TrustedProxies,
         tasks: &Tasks,
     ) -> Proxy {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ProxyState {
             hosts: RwLock::default(),
-            streams: RwLock::default(),
+            stream_backends: RwLock::default(),
             backends: Backends::default(),
             tls: ServerTls::new(),
             trusted_proxies,
             stats: Arc::new(Stats::new(access_log)),
             tasks: tasks.clone(),
-            slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
-            mirrored: Arc::new(Semaphore::new(MIRRORED_MAX)),
+            connection_permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            mirror_permits: Arc::new(Semaphore::new(MIRRORED_REQUESTS_MAX)),
             draining: CancellationToken::new(),
             is_draining: AtomicBool::new(false),
         });
-        let cleaned = shared.clone();
+        let cleanup_state = shared.clone();
         tasks.spawn("cleanup of the gateway", async move {
             loop {
                 tokio::select! {
-                    () = cleaned.tasks.token().cancelled() => return,
-                    () = tokio::time::sleep(IDLE_TIMEOUT / 2) => cleaned.backends.remove_unused(),
+                    () = cleanup_state.tasks.token().cancelled() => return,
+                    () = tokio::time::sleep(IDLE_TIMEOUT / 2) => cleanup_state.backends.remove_unused(),
                 }
             }
         });
@@ -146,7 +146,7 @@ impl Proxy {
                 self.changed_hosts.lock().push((key, host));
             }
             Change::Stream { port, backends } => {
-                let mut streams = shared.streams.write();
+                let mut streams = shared.stream_backends.write();
                 match backends {
                     Some(backends) => streams.insert(
                         port,
@@ -218,9 +218,12 @@ impl Proxy {
     pub async fn drain(&self) {
         self.shared.is_draining.store(true, Ordering::Relaxed);
         self.shared.draining.cancel();
-        let all_slots = u32::try_from(CONNECTIONS_MAX).expect("the limit fits in u32");
+        let all_permits = u32::try_from(CONNECTIONS_MAX).expect("the limit fits in u32");
         // A timeout also completes the drain.
-        let _ =
-            tokio::time::timeout(DRAIN_TIMEOUT, self.shared.slots.acquire_many(all_slots)).await;
+        let _ = tokio::time::timeout(
+            DRAIN_TIMEOUT,
+            self.shared.connection_permits.acquire_many(all_permits),
+        )
+        .await;
     }
 }

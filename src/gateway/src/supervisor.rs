@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_base::{Backoff, Tasks, chain};
+use kontiki_base::{Backoff, Tasks, error_chain};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -58,7 +58,7 @@ impl GatewayProxyOptions {
         let mut command = [THIS_PROGRAM, "gateway-proxy", "--root"]
             .map(OsString::from)
             .to_vec();
-        command.push(GatewayProxyOptions::root(run_dir).into());
+        command.push(GatewayProxyOptions::chroot_dir(run_dir).into());
         if access_log {
             command.push("--access-log".into());
         }
@@ -82,7 +82,7 @@ impl GatewayProxyOptions {
     }
 
     /// The empty directory that the process has as its root.
-    pub fn root(run_dir: &Path) -> PathBuf {
+    pub fn chroot_dir(run_dir: &Path) -> PathBuf {
         run_dir.join("gateway-root")
     }
 }
@@ -90,19 +90,19 @@ impl GatewayProxyOptions {
 /// The proxy of a node. There is no process until there is something to serve.
 #[derive(Clone, Debug)]
 pub struct GatewayProxy {
-    requests: mpsc::Sender<Request>,
+    requests: mpsc::Sender<ApplyRequest>,
 }
 
 #[derive(Debug)]
-struct Request {
+struct ApplyRequest {
     config: GatewayConfig,
-    refused: oneshot::Sender<BTreeSet<u16>>,
+    reply: oneshot::Sender<BTreeSet<u16>>,
 }
 
 impl GatewayProxy {
     /// Supervises the proxy in `tasks`. The process keeps running after the tasks stop.
     pub fn start(options: GatewayProxyOptions, tasks: &Tasks) -> GatewayProxy {
-        let (requests, mut received) = mpsc::channel::<Request>(REQUESTS_MAX);
+        let (requests, mut received) = mpsc::channel::<ApplyRequest>(REQUESTS_MAX);
         let token = tasks.token().clone();
         let mut supervisor = Supervisor::new(options);
         tasks.spawn("gateway proxy", async move {
@@ -110,11 +110,11 @@ impl GatewayProxy {
                 tokio::select! {
                     () = token.cancelled() => return,
                     Some(request) = received.recv() => {
-                        let refused = supervisor.apply(request.config);
+                        let unbound_ports = supervisor.apply(request.config);
                         // The caller may have been cancelled.
-                        let _ = request.refused.send(refused);
+                        let _ = request.reply.send(unbound_ports);
                     }
-                    () = supervisor.event() => {}
+                    () = supervisor.handle_next_event() => {}
                 }
             }
         });
@@ -124,15 +124,15 @@ impl GatewayProxy {
     /// Applies a configuration, and returns once it is active. Returns the ports that cannot be bound because another program uses them;
     /// each call retries them.
     pub async fn apply(&self, config: GatewayConfig) -> BTreeSet<u16> {
-        let (refused, answer) = oneshot::channel();
+        let (reply, unbound_ports) = oneshot::channel();
         // Sending and receiving fail only when the tasks have stopped.
-        let _ = self.requests.send(Request { config, refused }).await;
-        answer.await.unwrap_or_default()
+        let _ = self.requests.send(ApplyRequest { config, reply }).await;
+        unbound_ports.await.unwrap_or_default()
     }
 
     /// Kills the proxy process of a run directory.
-    pub fn remove(run_dir: &Path) {
-        if let Some(process) = PidFile::new(run_dir).running() {
+    pub fn kill_process(run_dir: &Path) {
+        if let Some(process) = PidFile::new(run_dir).running_process() {
             process.kill();
         }
     }
@@ -151,7 +151,7 @@ struct ListenerChanges {
     closed: Vec<Change>,
     opened: Vec<(Change, Arc<OwnedFd>)>,
     /// Ports that cannot be bound.
-    refused: BTreeSet<u16>,
+    unbound_ports: BTreeSet<u16>,
 }
 
 struct Supervisor {
@@ -162,33 +162,33 @@ struct Supervisor {
     /// The proxy process that an earlier agent process has started. It serves until this supervisor's own process takes over.
     predecessor: Option<Predecessor>,
     /// The predecessor's sockets, by port and whether they are UDP.
-    inherited: HashMap<(u16, bool), OwnedFd>,
-    started: Instant,
+    inherited_sockets: HashMap<(u16, bool), OwnedFd>,
+    started_at: Instant,
     backoff: Backoff,
     restart_at: Option<Instant>,
 }
 
 impl Supervisor {
     fn new(options: GatewayProxyOptions) -> Supervisor {
-        let predecessor = PidFile::new(&options.run_dir).running();
+        let predecessor = PidFile::new(&options.run_dir).running_process();
         Supervisor {
-            inherited: predecessor
+            inherited_sockets: predecessor
                 .as_ref()
-                .map(Predecessor::listeners)
+                .map(Predecessor::duplicate_listeners)
                 .unwrap_or_default(),
             predecessor,
             options,
             config: GatewayConfig::default(),
             sockets: BTreeMap::new(),
             process: None,
-            started: Instant::now(),
+            started_at: Instant::now(),
             backoff: Backoff::new(RESTART_DELAY_INITIAL, RESTART_DELAY_MAX),
             restart_at: None,
         }
     }
 
     /// Waits for the process to exit or for its restart to be due, and handles that event.
-    async fn event(&mut self) {
+    async fn handle_next_event(&mut self) {
         if let Some(process) = &mut self.process {
             let status = process.wait().await;
             tracing::warn!(status, "the gateway process has exited, restarting it");
@@ -204,7 +204,7 @@ impl Supervisor {
 
     fn schedule_restart(&mut self) {
         self.process = None;
-        if self.started.elapsed() > BACKOFF_RESET_AFTER {
+        if self.started_at.elapsed() > BACKOFF_RESET_AFTER {
             self.backoff.reset();
         }
         self.restart_at = Some(Instant::now() + self.backoff.next_delay());
@@ -215,7 +215,7 @@ impl Supervisor {
         let ListenerChanges {
             closed,
             opened,
-            refused,
+            unbound_ports,
         } = self.change_listeners(&config.listeners);
         let old = std::mem::replace(&mut self.config, config);
         if self.sockets.is_empty() {
@@ -225,13 +225,13 @@ impl Supervisor {
             self.restart_at = None;
         } else if let Some(process) = &mut self.process {
             let changes = difference(&old, &self.config);
-            let sent = kontiki_base::compute(|| {
+            let sent = kontiki_base::run_cpu_bound(|| {
                 process.send(changes, &[])?;
                 process.send(closed, &opened)
             });
             if let Err(error) = sent {
                 tracing::warn!(
-                    error = chain(&error),
+                    error = error_chain(&error),
                     "the gateway process does not accept configuration changes, restarting it"
                 );
                 process.kill();
@@ -245,9 +245,9 @@ impl Supervisor {
         {
             predecessor.terminate();
             // Closes the inherited sockets that no listener uses.
-            self.inherited.clear();
+            self.inherited_sockets.clear();
         }
-        refused
+        unbound_ports
     }
 
     /// Binds and closes ports.
@@ -270,7 +270,7 @@ impl Supervisor {
             let reusable = bound
                 .filter(|_| is_udp(old.get(port)) == is_udp(Some(protocol)))
                 .cloned();
-            let inherited = &mut self.inherited;
+            let inherited = &mut self.inherited_sockets;
             let bind = || match inherited.remove(&(*port, is_udp(Some(protocol)))) {
                 Some(socket) => Ok(Arc::new(socket)),
                 None => sockets::bind(*port, *protocol).map(Arc::new),
@@ -287,14 +287,14 @@ impl Supervisor {
                 Err(error) => {
                     tracing::debug!(
                         port,
-                        error = chain(&error),
+                        error = error_chain(&error),
                         "a port of the gateway cannot be bound"
                     );
                     // The port may have changed between TCP and UDP, and the process still has the old socket.
                     if self.sockets.remove(port).is_some() {
                         changes.closed.push(Change::Close { port: *port });
                     }
-                    changes.refused.insert(*port);
+                    changes.unbound_ports.insert(*port);
                 }
             }
         }
@@ -306,7 +306,7 @@ impl Supervisor {
     }
 
     fn start_process(&mut self) {
-        self.started = Instant::now();
+        self.started_at = Instant::now();
         let listeners = self.sockets.iter().filter_map(|(port, socket)| {
             let protocol = *self.config.listeners.get(port)?;
             Some((
@@ -319,7 +319,7 @@ impl Supervisor {
         });
         let listeners: Vec<_> = listeners.collect();
         let changes = difference(&GatewayConfig::default(), &self.config);
-        let started = kontiki_base::compute(|| {
+        let started = kontiki_base::run_cpu_bound(|| {
             let mut process = Process::start(&self.options)?;
             let sent = process.send(changes, &[]);
             let sent = sent.and_then(|()| process.send(Vec::new(), &listeners));
@@ -332,7 +332,7 @@ impl Supervisor {
             Ok(process) => self.process = Some(process),
             Err(error) => {
                 tracing::error!(
-                    error = chain(&error),
+                    error = error_chain(&error),
                     "the process of the gateway does not start, retrying"
                 );
                 self.schedule_restart();
@@ -360,7 +360,7 @@ mod tests {
             .listeners
             .insert(port, ListenerProtocol::Tcp);
         let changes = supervisor.change_listeners(&BTreeMap::from([(port, ListenerProtocol::Udp)]));
-        assert_eq!(changes.refused, BTreeSet::from([port]));
+        assert_eq!(changes.unbound_ports, BTreeSet::from([port]));
         assert!(matches!(changes.closed[..], [Change::Close { port: closed }] if closed == port));
     }
 }

@@ -180,7 +180,7 @@ pub struct IngressClassSpec {
 #[serde(default)]
 pub struct ServiceView {
     /// The object's metadata.
-    #[serde(deserialize_with = "lean_metadata")]
+    #[serde(deserialize_with = "metadata_without_annotations")]
     pub metadata: ObjectMeta,
     /// The object's spec.
     #[serde(deserialize_with = "null_is_default")]
@@ -216,7 +216,7 @@ pub struct ServicePort {
 #[serde(default, rename_all = "camelCase")]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct EndpointSliceView {
-    #[serde(deserialize_with = "lean_metadata")]
+    #[serde(deserialize_with = "metadata_without_annotations")]
     pub metadata: ObjectMeta,
     pub address_type: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -257,7 +257,7 @@ pub struct EndpointPort {
 
 impl EndpointSliceView {
     /// The Service of the slice, if it has one.
-    pub fn service(&self) -> Option<ObjectName> {
+    pub fn service_name(&self) -> Option<ObjectName> {
         let service = self.metadata.labels.get(SERVICE_NAME_LABEL)?;
         Some(ObjectName::new(&self.metadata.namespace, service))
     }
@@ -268,7 +268,7 @@ impl EndpointSliceView {
 #[serde(default)]
 pub struct SecretOrConfigMapView {
     /// The object's metadata.
-    #[serde(deserialize_with = "lean_metadata")]
+    #[serde(deserialize_with = "metadata_without_annotations")]
     pub metadata: ObjectMeta,
     /// The object's data.
     #[serde(deserialize_with = "null_is_default")]
@@ -313,7 +313,9 @@ fn ingress_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Object
 }
 
 /// The metadata without annotations, which can be as large as the object.
-fn lean_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
+fn metadata_without_annotations<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<ObjectMeta, D::Error> {
     let mut metadata = ObjectMeta::deserialize(deserializer)?;
     metadata.annotations.clear();
     metadata.labels.retain(|key, _| key == SERVICE_NAME_LABEL);

@@ -42,18 +42,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 /// A proxy with one listener.
-struct Gateway {
+struct ProxyUnderTest {
     proxy: Proxy,
     port: u16,
     config: Mutex<GatewayConfig>,
 }
 
-impl Gateway {
-    fn start(protocol: ListenerProtocol) -> Gateway {
-        Gateway::start_behind(TrustedProxies::default(), protocol)
+impl ProxyUnderTest {
+    fn start(protocol: ListenerProtocol) -> ProxyUnderTest {
+        ProxyUnderTest::start_with_trusted_proxies(TrustedProxies::default(), protocol)
     }
 
-    fn start_behind(proxies: TrustedProxies, protocol: ListenerProtocol) -> Gateway {
+    fn start_with_trusted_proxies(
+        proxies: TrustedProxies,
+        protocol: ListenerProtocol,
+    ) -> ProxyUnderTest {
         let proxy = Proxy::new(None, proxies, &Tasks::default());
         let (socket, port) = if protocol == ListenerProtocol::Udp {
             let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("bound");
@@ -66,7 +69,7 @@ impl Gateway {
         };
         let listen = Change::Listen { port, protocol };
         proxy.apply(listen, Some(socket)).expect("it listens");
-        Gateway {
+        ProxyUnderTest {
             proxy,
             port,
             config: Mutex::default(),
@@ -84,7 +87,7 @@ impl Gateway {
         self.proxy.commit();
     }
 
-    fn key(&self, hostname: &str) -> HostKey {
+    fn host_key(&self, hostname: &str) -> HostKey {
         HostKey {
             port: self.port,
             hostname: hostname.into(),
@@ -95,7 +98,7 @@ impl Gateway {
     fn serve(&self, routes: Vec<HttpRoute>, backend: Backend) {
         self.update(|config| {
             let host = VirtualHost { tls: None, routes };
-            config.hosts.insert(self.key(""), host);
+            config.hosts.insert(self.host_key(""), host);
             config.backends.insert("web".into(), backend);
         });
     }
@@ -115,12 +118,12 @@ async fn exchange(address: SocketAddr, request: &str) -> String {
     String::from_utf8_lossy(&response).into_owned()
 }
 
-fn status(response: &str) -> &str {
+fn status_code(response: &str) -> &str {
     response.split(' ').nth(1).unwrap_or("none")
 }
 
 /// The backend `web`.
-fn to_web() -> Vec<WeightedBackend> {
+fn web_backend_refs() -> Vec<WeightedBackend> {
     vec![WeightedBackend {
         name: "web".into(),
         weight: 1,
@@ -128,7 +131,7 @@ fn to_web() -> Vec<WeightedBackend> {
     }]
 }
 
-fn endpoints(addresses: &[SocketAddr]) -> Backend {
+fn backend_with_endpoints(addresses: &[SocketAddr]) -> Backend {
     Backend {
         endpoints: addresses.to_vec(),
         ..Backend::default()

@@ -18,7 +18,7 @@ pub use usage::{CgroupUsage, IoUsage};
 /// The mount point of cgroup hierarchies.
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// The v1 hierarchies in which limits are set. The container runtime creates its cgroups in the other hierarchies itself.
-const LIMITED_V1: [&str; 4] = ["cpu", "hugetlb", "memory", "pids"];
+const CONTROLLERS_V1: [&str; 4] = ["cpu", "hugetlb", "memory", "pids"];
 /// The v2 controllers that are enabled for child groups.
 const CONTROLLERS_V2: [&str; 6] = ["cpuset", "cpu", "hugetlb", "io", "memory", "pids"];
 const CPU_SHARES_MIN: u64 = 2;
@@ -96,7 +96,7 @@ pub trait Cgroups: Freezer + Send + Sync + 'static {
     fn usage(&self, path: &str) -> Option<CgroupUsage>;
 
     /// Returns the PID of any process directly in the cgroup, excluding its children.
-    fn process(&self, path: &str) -> Option<u32>;
+    fn any_pid(&self, path: &str) -> Option<u32>;
 
     /// The memory controller of an existing group other than the root.
     fn memory_controller(&self, path: &str) -> MemoryController;
@@ -111,18 +111,18 @@ pub struct KernelCgroups {
 
 impl Default for KernelCgroups {
     fn default() -> Self {
-        KernelCgroups::at(Path::new(CGROUP_ROOT))
+        KernelCgroups::with_root(Path::new(CGROUP_ROOT))
     }
 }
 
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CgroupError {
+fn cgroup_error(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CgroupError {
     let path = path.to_owned();
     move |source| CgroupError { what, path, source }
 }
 
 impl KernelCgroups {
     /// The hierarchies that are mounted below this directory.
-    pub fn at(root: &Path) -> KernelCgroups {
+    pub fn with_root(root: &Path) -> KernelCgroups {
         KernelCgroups {
             root: root.to_owned(),
             unified: root.join("cgroup.controllers").exists(),
@@ -157,8 +157,8 @@ impl KernelCgroups {
     fn apply_v1(&self, path: &str, limits: &CgroupLimits) -> Result<(), CgroupError> {
         let relative = path.trim_start_matches('/');
         let dir = |c: &str| self.root.join(c).join(relative);
-        for c in LIMITED_V1.iter().filter(|c| self.root.join(c).is_dir()) {
-            fs::create_dir_all(dir(c)).map_err(failed("create the cgroup", &dir(c)))?;
+        for c in CONTROLLERS_V1.iter().filter(|c| self.root.join(c).is_dir()) {
+            fs::create_dir_all(dir(c)).map_err(cgroup_error("create the cgroup", &dir(c)))?;
         }
         for (controller, file, value) in files_v1(limits) {
             if self.root.join(controller).is_dir() {
@@ -169,23 +169,23 @@ impl KernelCgroups {
     }
 
     fn apply_v2(&self, path: &str, limits: &CgroupLimits) -> Result<(), CgroupError> {
-        let mut at = self.root.clone();
+        let mut dir = self.root.clone();
         for part in path.split('/').filter(|p| !p.is_empty()) {
-            enable_controllers(&at);
-            at.push(part);
-            if !at.is_dir() {
-                fs::create_dir(&at).map_err(failed("create the cgroup", &at))?;
+            enable_controllers(&dir);
+            dir.push(part);
+            if !dir.is_dir() {
+                fs::create_dir(&dir).map_err(cgroup_error("create the cgroup", &dir))?;
             }
         }
-        enable_controllers(&at);
+        enable_controllers(&dir);
         for (file, value) in files_v2(limits) {
-            let file = at.join(file);
+            let file = dir.join(file);
             // A controller that is not enabled has no file. Its limit then applies to the containers only.
             if file.exists() {
                 write(&file, &value)?;
             }
         }
-        limit_huge_pages(&at, "max", limits)
+        limit_huge_pages(&dir, "max", limits)
     }
 }
 
@@ -217,7 +217,7 @@ fn enable_controllers(dir: &Path) {
 }
 
 fn write(file: &Path, value: &str) -> Result<(), CgroupError> {
-    fs::write(file, value).map_err(failed("write", file))
+    fs::write(file, value).map_err(cgroup_error("write", file))
 }
 
 fn files_v1(limits: &CgroupLimits) -> Vec<(&'static str, &'static str, String)> {
@@ -305,8 +305,8 @@ impl Cgroups for KernelCgroups {
         self.read_usage(path)
     }
 
-    fn process(&self, path: &str) -> Option<u32> {
-        self.read_process(path)
+    fn any_pid(&self, path: &str) -> Option<u32> {
+        self.read_any_pid(path)
     }
 
     fn memory_controller(&self, path: &str) -> MemoryController {
@@ -345,7 +345,9 @@ fn remove_tree(dir: &Path) -> Result<(), CgroupError> {
         }
     }
     match fs::remove_dir(dir) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(failed("remove the cgroup", dir)(e)),
+        Err(e) if e.kind() != io::ErrorKind::NotFound => {
+            Err(cgroup_error("remove the cgroup", dir)(e))
+        }
         _ => Ok(()),
     }
 }
@@ -415,7 +417,7 @@ impl Cgroups for FakeCgroups {
         self.usage.lock().get(path).cloned()
     }
 
-    fn process(&self, _: &str) -> Option<u32> {
+    fn any_pid(&self, _: &str) -> Option<u32> {
         None
     }
 
@@ -443,7 +445,7 @@ mod tests {
     fn v2_groups_are_created_with_their_limits_and_removed() {
         let root = tempfile::tempdir().expect("a directory");
         fs::write(root.path().join("cgroup.controllers"), "cpu memory").expect("written");
-        let groups = KernelCgroups::at(root.path());
+        let groups = KernelCgroups::with_root(root.path());
         assert!(groups.is_cgroup_v2());
         let pod = root.path().join("kubepods/podx");
         fs::create_dir_all(&pod).expect("made");

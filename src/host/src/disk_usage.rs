@@ -42,7 +42,7 @@ impl std::iter::Sum for DiskUsage {
 }
 
 /// A directory that is being read: its identity, and its unread subdirectories.
-struct Level {
+struct OpenDirectory {
     /// The directory's device and inode numbers.
     identity: (u64, u64),
     pending: Vec<CString>,
@@ -61,20 +61,20 @@ pub fn disk_usage(root: &Path) -> io::Result<DiskUsage> {
     let mut walk = Walk {
         device: root.st_dev,
         usage: DiskUsage::default(),
-        linked: HashSet::new(),
-        pending: 0,
+        hard_linked_inodes: HashSet::new(),
+        pending_directories: 0,
     };
     walk.count(&root);
-    let mut levels = vec![walk.read(&current, &root)];
+    let mut levels = vec![walk.read_directory(&current, &root)];
     while let Some(level) = levels.last_mut() {
         if let Some(name) = level.pending.pop() {
-            walk.pending -= 1;
+            walk.pending_directories -= 1;
             // The subdirectory may have been removed after it was listed.
             let Ok(child) = open(&current, name.as_c_str()) else {
                 continue;
             };
             let Ok(stat) = fstat(&child) else { continue };
-            levels.push(walk.read(&child, &stat));
+            levels.push(walk.read_directory(&child, &stat));
             current = child;
             continue;
         }
@@ -102,15 +102,18 @@ fn open(
 struct Walk {
     device: u64,
     usage: DiskUsage,
-    linked: HashSet<u64>,
-    pending: usize,
+    hard_linked_inodes: HashSet<u64>,
+    pending_directories: usize,
 }
 
 impl Walk {
     fn count(&mut self, stat: &Stat) {
         let is_linked =
             FileType::from_raw_mode(stat.st_mode) != FileType::Directory && stat.st_nlink > 1;
-        if is_linked && self.linked.len() < LINKED_FILES_MAX && !self.linked.insert(stat.st_ino) {
+        if is_linked
+            && self.hard_linked_inodes.len() < LINKED_FILES_MAX
+            && !self.hard_linked_inodes.insert(stat.st_ino)
+        {
             return;
         }
         let blocks = u64::try_from(stat.st_blocks).unwrap_or(0);
@@ -122,8 +125,8 @@ impl Walk {
     }
 
     /// Counts the entries of a directory.
-    fn read(&mut self, dir: &OwnedFd, stat: &Stat) -> Level {
-        let mut level = Level {
+    fn read_directory(&mut self, dir: &OwnedFd, stat: &Stat) -> OpenDirectory {
+        let mut level = OpenDirectory {
             identity: (stat.st_dev, stat.st_ino),
             pending: Vec::new(),
         };
@@ -143,8 +146,8 @@ impl Walk {
             }
             self.count(&stat);
             let is_dir = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
-            if is_dir && self.pending < PENDING_MAX {
-                self.pending += 1;
+            if is_dir && self.pending_directories < PENDING_MAX {
+                self.pending_directories += 1;
                 level.pending.push(name.to_owned());
             }
         }

@@ -41,7 +41,7 @@ impl MountedFilesystem {
     /// # Errors
     /// The file system does not support freezing, or is already frozen.
     pub fn freeze(&self) -> io::Result<()> {
-        self.call::<FREEZE, i32>(0)
+        self.send_ioctl::<FREEZE, i32>(0)
     }
 
     /// Undoes [`MountedFilesystem::freeze`]. It is not an error if the file system is not frozen.
@@ -49,7 +49,7 @@ impl MountedFilesystem {
     /// # Errors
     /// The file system does not support freezing.
     pub fn thaw(&self) -> io::Result<()> {
-        match self.call::<THAW, i32>(0) {
+        match self.send_ioctl::<THAW, i32>(0) {
             Err(e) if e.raw_os_error() == Some(rustix::io::Errno::INVAL.raw_os_error()) => Ok(()),
             other => other,
         }
@@ -59,8 +59,8 @@ impl MountedFilesystem {
     ///
     /// # Errors
     /// The file system does not support the shutdown ioctl.
-    pub fn cut_power(&self) -> io::Result<()> {
-        self.call::<SHUTDOWN, u32>(NO_LOG_FLUSH)
+    pub fn simulate_power_failure(&self) -> io::Result<()> {
+        self.send_ioctl::<SHUTDOWN, u32>(NO_LOG_FLUSH)
     }
 
     /// Allocates all free space to a file with this name.
@@ -97,7 +97,7 @@ impl MountedFilesystem {
     }
 
     #[allow(unsafe_code, reason = "rustix has no safe wrapper for these calls")]
-    fn call<const OPCODE: Opcode, T: Copy>(&self, argument: T) -> io::Result<()> {
+    fn send_ioctl<const OPCODE: Opcode, T: Copy>(&self, argument: T) -> io::Result<()> {
         // SAFETY: all three calls read one 32-bit integer (or nothing) behind the pointer, which `Setter` provides.
         unsafe { ioctl(self.root.as_fd(), Setter::<OPCODE, T>::new(argument)) }?;
         Ok(())
@@ -125,7 +125,7 @@ mod tests {
             };
             let file = File::create(image.file()).expect("made");
             file.set_len(64 << 20).expect("sized");
-            std::fs::create_dir(image.at()).expect("made");
+            std::fs::create_dir(image.mount_point()).expect("made");
             let args =
                 ["-q", "-F", "-m", "0", &image.file().display().to_string()].map(str::to_owned);
             assert!(
@@ -143,20 +143,23 @@ mod tests {
             self.dir.path().join("image")
         }
 
-        fn at(&self) -> PathBuf {
+        fn mount_point(&self) -> PathBuf {
             self.dir.path().join("at")
         }
 
         fn mount(&self) {
             let mut mount = Command::new("mount");
-            mount.args(["-o", "loop"]).arg(self.file()).arg(self.at());
+            mount
+                .args(["-o", "loop"])
+                .arg(self.file())
+                .arg(self.mount_point());
             assert!(mount.status().expect("runs").success());
         }
 
         fn unmount(&self) {
             assert!(
                 Command::new("umount")
-                    .arg(self.at())
+                    .arg(self.mount_point())
                     .status()
                     .expect("runs")
                     .success()
@@ -166,36 +169,36 @@ mod tests {
 
     impl Drop for Image {
         fn drop(&mut self) {
-            let _not_mounted = Command::new("umount").arg(self.at()).output();
+            let _not_mounted = Command::new("umount").arg(self.mount_point()).output();
         }
     }
 
     #[test]
     fn a_power_failure_loses_only_unsynced_data() {
         let image = Image::mounted();
-        let mut synced = File::create(image.at().join("synced")).expect("made");
+        let mut synced = File::create(image.mount_point().join("synced")).expect("made");
         synced.write_all(b"kept").expect("written");
         synced.sync_all().expect("synced");
-        std::fs::write(image.at().join("unsynced"), b"lost").expect("written");
-        let disk = MountedFilesystem::open(&image.at()).expect("open");
-        disk.cut_power().expect("ext4 supports it");
+        std::fs::write(image.mount_point().join("unsynced"), b"lost").expect("written");
+        let disk = MountedFilesystem::open(&image.mount_point()).expect("open");
+        disk.simulate_power_failure().expect("ext4 supports it");
         drop((disk, synced));
         image.unmount();
         image.mount();
         assert_eq!(
-            std::fs::read(image.at().join("synced")).expect("there"),
+            std::fs::read(image.mount_point().join("synced")).expect("there"),
             b"kept"
         );
-        assert!(!image.at().join("unsynced").exists());
+        assert!(!image.mount_point().join("unsynced").exists());
     }
 
     #[test]
     fn a_frozen_file_system_blocks_writers() {
         let image = Image::mounted();
-        let disk = MountedFilesystem::open(&image.at()).expect("open");
+        let disk = MountedFilesystem::open(&image.mount_point()).expect("open");
         disk.thaw().expect("it is not frozen");
         disk.freeze().expect("ext4 supports it");
-        let path = image.at().join("late");
+        let path = image.mount_point().join("late");
         let start = Instant::now();
         let writer =
             std::thread::spawn(move || std::fs::write(path, b"x").map(|()| start.elapsed()));
@@ -208,9 +211,9 @@ mod tests {
     #[test]
     fn a_full_file_system_refuses_writes_until_space_is_freed() {
         let image = Image::mounted();
-        let disk = MountedFilesystem::open(&image.at()).expect("open");
+        let disk = MountedFilesystem::open(&image.mount_point()).expect("open");
         disk.fill("filler").expect("filled");
-        let write = || std::fs::write(image.at().join("more"), vec![1; 100_000]);
+        let write = || std::fs::write(image.mount_point().join("more"), vec![1; 100_000]);
         let refused = write().expect_err("there is no space");
         assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
         disk.remove_filler("filler").expect("emptied");

@@ -1,4 +1,4 @@
-//! [`Links`]: the trait and types for the host's network links (interfaces), addresses, routes and routing rules. `links/rt.rs` implements it with
+//! [`Links`]: the trait and types for the host's network links (interfaces), addresses, routes and routing rules. `links/netlink.rs` implements it with
 //! rtnetlink, and `links/fake.rs` in memory.
 
 use std::net::IpAddr;
@@ -9,12 +9,12 @@ use ipnet::IpNet;
 use kontiki_base::IpFamily;
 
 mod fake;
-mod rt;
+mod netlink;
 mod vxlan;
 mod wireguard;
 
 pub use fake::FakeLinks;
-pub use rt::RtLinks;
+pub use netlink::RtLinks;
 pub use vxlan::{Mac, Vxlan, Vxlans, reserved_address};
 pub use wireguard::{
     WireGuard, WireGuardPeer, WireGuardPrivateKey, WireGuardPublicKey, WireGuards,

@@ -30,15 +30,15 @@ impl LoopDisk {
 
     fn new(kind: &str, args: &[&str], options: &str) -> Option<LoopDisk> {
         let dir = tempfile::tempdir().expect("a directory");
-        let (image, at) = (dir.path().join("image"), dir.path().join("at"));
+        let (image, mount_point) = (dir.path().join("image"), dir.path().join("at"));
         let file = File::create(&image).expect("created");
         file.set_len(SIZE_BYTES).expect("sized");
-        std::fs::create_dir(&at).expect("created");
+        std::fs::create_dir(&mount_point).expect("created");
         let mut mkfs = Command::new(format!("/usr/sbin/mkfs.{kind}"));
         assert!(succeeds(mkfs.arg("-q").args(args).arg(&image)));
         let mut mount = Command::new("mount");
         mount.args(["-t", kind, "-o", &format!("loop,{options}")]);
-        succeeds(mount.arg(image).arg(at)).then(|| LoopDisk(dir))
+        succeeds(mount.arg(image).arg(mount_point)).then(|| LoopDisk(dir))
     }
 
     /// The mount point.

@@ -83,17 +83,17 @@ pub trait Mounts: Send + Sync + 'static {
     ///
     /// # Errors
     /// The list of mounts cannot be read.
-    fn mount_points_under(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError>;
+    fn mount_points_at_or_below(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError>;
 
     /// The mount points below a directory whose path can contain symlinks, the deepest first. The directory itself is left out, because it
     /// can be the mount point of a data disk.
     ///
     /// # Errors
     /// The list of mounts cannot be read.
-    fn mount_points_inside(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
+    fn mount_points_strictly_below(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
         // The kernel lists mount points without symlinks.
         let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
-        let mut found = self.mount_points_under(&dir)?;
+        let mut found = self.mount_points_at_or_below(&dir)?;
         found.retain(|mount| *mount != dir);
         Ok(found)
     }
@@ -103,7 +103,7 @@ pub trait Mounts: Send + Sync + 'static {
     /// # Errors
     /// The list of mounts cannot be read.
     fn is_mounted(&self, dir: &Path) -> Result<bool, MountError> {
-        Ok(self.mount_points_under(dir)?.iter().any(|m| m == dir))
+        Ok(self.mount_points_at_or_below(dir)?.iter().any(|m| m == dir))
     }
 }
 
@@ -127,7 +127,7 @@ impl Mounts for KernelMounts {
             rustix::mount::mount("tmpfs", target, "tmpfs", flags, options.as_c_str())
         };
         let mounted = mount_without_swap(&IS_NOSWAP_REFUSED, mount);
-        mounted.map_err(|e| failed("mount a tmpfs on", target, e.into()))
+        mounted.map_err(|e| mount_error("mount a tmpfs on", target, e.into()))
     }
 
     fn hugetlbfs(
@@ -141,26 +141,28 @@ impl Mounts for KernelMounts {
         let options = options.expect("the options have no NUL");
         let flags = MountFlags::NOSUID | MountFlags::NODEV;
         rustix::mount::mount("hugetlbfs", target, "hugetlbfs", flags, options.as_c_str())
-            .map_err(|e| failed("mount huge pages on", target, e.into()))
+            .map_err(|e| mount_error("mount huge pages on", target, e.into()))
     }
 
     fn remount(&self, target: &Path, options: BindOptions) -> Result<(), MountError> {
         let current = rustix::fs::statvfs(target);
         current
-            .and_then(|fs| rustix::mount::mount_remount(target, options.flags(fs.f_flag), ""))
-            .map_err(|e| failed("change the options of", target, e.into()))
+            .and_then(|fs| {
+                rustix::mount::mount_remount(target, options.remount_flags(fs.f_flag), "")
+            })
+            .map_err(|e| mount_error("change the options of", target, e.into()))
     }
 
     fn bind(&self, source: &Path, target: &Path) -> Result<(), MountError> {
         rustix::mount::mount_bind(source, target)
-            .map_err(|e| failed("bind a mount on", target, e.into()))
+            .map_err(|e| mount_error("bind a mount on", target, e.into()))
     }
 
     fn overlay(&self, layers: &[PathBuf], target: &Path) -> Result<(), MountError> {
         // Mount options are limited to one page, which many long paths exceed. Paths of open file descriptors are short.
         let opened = layers.iter().map(|l| {
             let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-            rustix::fs::open(l, flags, Mode::empty()).map_err(|e| failed("open", l, e.into()))
+            rustix::fs::open(l, flags, Mode::empty()).map_err(|e| mount_error("open", l, e.into()))
         });
         let opened: Vec<_> = opened.collect::<Result<_, _>>()?;
         let names = opened
@@ -170,20 +172,20 @@ impl Mounts for KernelMounts {
         let options = std::ffi::CString::new(options).expect("the options have no NUL");
         let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
         rustix::mount::mount("overlay", target, "overlay", flags, options.as_c_str())
-            .map_err(|e| failed("mount an overlay on", target, e.into()))
+            .map_err(|e| mount_error("mount an overlay on", target, e.into()))
     }
 
     fn unmount(&self, target: &Path) -> Result<(), MountError> {
         match rustix::mount::unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
             // EINVAL means "not a mount point".
             Ok(()) | Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => Ok(()),
-            Err(e) => Err(failed("unmount", target, e.into())),
+            Err(e) => Err(mount_error("unmount", target, e.into())),
         }
     }
 
-    fn mount_points_under(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
+    fn mount_points_at_or_below(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
         let path = Path::new("/proc/self/mountinfo");
-        let text = fs::read(path).map_err(|e| failed("read", path, e))?;
+        let text = fs::read(path).map_err(|e| mount_error("read", path, e))?;
         Ok(mount_points(&text, dir))
     }
 }
@@ -205,7 +207,7 @@ fn mount_without_swap(
     Ok(())
 }
 
-fn failed(what: &'static str, path: &Path, source: std::io::Error) -> MountError {
+fn mount_error(what: &'static str, path: &Path, source: std::io::Error) -> MountError {
     MountError {
         what,
         path: path.to_owned(),
@@ -268,7 +270,7 @@ impl Mounts for FakeMounts {
             return Ok(());
         }
         let no_mount = rustix::io::Errno::INVAL.into();
-        Err(failed("change the options of", target, no_mount))
+        Err(mount_error("change the options of", target, no_mount))
     }
 
     fn bind(&self, _: &Path, target: &Path) -> Result<(), MountError> {
@@ -289,7 +291,7 @@ impl Mounts for FakeMounts {
         Ok(())
     }
 
-    fn mount_points_under(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
+    fn mount_points_at_or_below(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
         Ok(self
             .mounted
             .lock()
@@ -344,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn noswap_is_tried_until_it_is_the_reason_of_a_refusal() {
+    fn noswap_is_tried_until_the_kernel_is_known_to_refuse_it() {
         let is_refused = AtomicBool::new(false);
         let tried = |is_size_valid: bool| {
             let mut all = Vec::new();
@@ -393,6 +395,9 @@ mod tests {
         for target in [&disk, &volume] {
             mounts.tmpfs(target, None, None).expect("mounted");
         }
-        assert_eq!(mounts.mount_points_inside(&link).expect("listed"), [volume]);
+        assert_eq!(
+            mounts.mount_points_strictly_below(&link).expect("listed"),
+            [volume]
+        );
     }
 }

@@ -161,14 +161,14 @@ impl Neighbours for PacketNeighbours {
 /// A fake that records announcements, and replies to probes for configured addresses.
 #[derive(Debug, Default)]
 pub struct FakeNeighbours {
-    announced: Mutex<Vec<(String, IpAddr)>>,
+    announcements: Mutex<Vec<(String, IpAddr)>>,
     owners: Mutex<BTreeMap<IpAddr, Mac>>,
 }
 
 impl FakeNeighbours {
     /// All announcements in order, as link name and address.
-    pub fn announced(&self) -> Vec<(String, IpAddr)> {
-        self.announced.lock().clone()
+    pub fn announcements(&self) -> Vec<(String, IpAddr)> {
+        self.announcements.lock().clone()
     }
 
     /// Sets or clears the neighbour that owns an address.
@@ -183,7 +183,7 @@ impl FakeNeighbours {
 
 impl Neighbours for FakeNeighbours {
     fn announce(&self, link: &Link, address: IpAddr) -> io::Result<()> {
-        self.announced.lock().push((link.name.clone(), address));
+        self.announcements.lock().push((link.name.clone(), address));
         Ok(())
     }
 

@@ -44,7 +44,7 @@ pub fn address_type(family: IpFamily) -> &'static str {
 }
 
 /// Family and name of a table, as in `ip6 filter`.
-pub fn table(family: IpFamily, name: &str) -> String {
+pub fn qualified_table_name(family: IpFamily, name: &str) -> String {
     format!("{} {name}", family_name(family))
 }
 
@@ -91,7 +91,7 @@ pub trait Nft: Send + Sync + 'static {
 
     /// Deletes and then adds elements of sets and maps in an `ip` or `ip6` table as one atomic transaction, much faster than [`Nft::run`].
     /// Elements of the same set should be adjacent.
-    async fn elements(
+    async fn change_elements(
         &self,
         family: IpFamily,
         name: &str,
@@ -100,7 +100,11 @@ pub trait Nft: Send + Sync + 'static {
     ) -> Result<(), NftError>;
 
     /// The names of the objects in a table; `None` if it does not exist. The family is `ip`, `ip6`, `inet`, `arp` or `bridge`.
-    async fn names(&self, family: &str, table: &str) -> Result<Option<TableObjectNames>, NftError>;
+    async fn object_names(
+        &self,
+        family: &str,
+        table: &str,
+    ) -> Result<Option<TableObjectNames>, NftError>;
 
     /// Whether a chain exists. Fast even for large tables.
     async fn has_chain(&self, family: &str, table: &str, chain: &str) -> Result<bool, NftError>;
@@ -152,7 +156,7 @@ struct Named {
     name: String,
 }
 
-fn not_found(e: &CommandError) -> bool {
+fn is_not_found(e: &CommandError) -> bool {
     matches!(e, CommandError::Failed { stderr, .. } if stderr.contains("No such file or directory"))
 }
 
@@ -163,7 +167,7 @@ impl Nft for NftProgram {
         Ok(())
     }
 
-    async fn elements(
+    async fn change_elements(
         &self,
         family: IpFamily,
         name: &str,
@@ -174,20 +178,25 @@ impl Nft for NftProgram {
         match socket.and_then(|s| s.change(family, name, delete, add)) {
             Some(result) => result.map_err(NftError::Elements),
             None => {
-                let commands = elements::commands(&table(family, name), delete, add);
+                let commands =
+                    elements::to_commands(&qualified_table_name(family, name), delete, add);
                 self.run(&commands).await
             }
         }
     }
 
-    async fn names(&self, family: &str, table: &str) -> Result<Option<TableObjectNames>, NftError> {
+    async fn object_names(
+        &self,
+        family: &str,
+        table: &str,
+    ) -> Result<Option<TableObjectNames>, NftError> {
         // `-t` omits the elements of maps and sets.
         match NFT
             .run(&["-j", "-t", "list", "table", family, table], b"")
             .await
         {
             Ok(json) => parse_names(&json).map(Some),
-            Err(e) if not_found(&e) => Ok(None),
+            Err(e) if is_not_found(&e) => Ok(None),
             Err(e) => Err(e.into()),
         }
     }

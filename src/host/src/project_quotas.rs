@@ -213,7 +213,7 @@ mod tests {
     use crate::reflink::reflink_tree;
 
     /// Writes this number of bytes as a user without the capability SYS_RESOURCE, which ext4 exempts from quotas.
-    fn write(path: &Path, bytes: &str) -> io::Result<bool> {
+    fn try_write_unprivileged(path: &Path, bytes: &str) -> io::Result<bool> {
         let mut head = Command::new("head");
         head.args(["-c", bytes, "/dev/zero"]).uid(65534);
         let status = head.stdout(File::create(path)?).status()?;
@@ -221,25 +221,25 @@ mod tests {
     }
 
     /// Fills a directory beyond its limit, and again after the limit was raised.
-    fn exceed(volume: &Path) -> Result<(), QuotaError> {
+    fn check_limit_is_enforced(volume: &Path) -> Result<(), QuotaError> {
         let quotas = KernelProjectQuotas;
         quotas.set_project(volume, 7)?;
         quotas.set_limit(volume, 7, 1 << 20)?;
         assert_eq!(quotas.project(volume)?, 7);
         let size = rustix::fs::statvfs(volume).map_err(io::Error::from)?;
         assert_eq!(size.f_blocks * size.f_frsize, 1 << 20);
-        assert!(write(&volume.join("small"), "500000")?);
+        assert!(try_write_unprivileged(&volume.join("small"), "500000")?);
         assert!(
-            !write(&volume.join("large"), "2000000")?,
+            !try_write_unprivileged(&volume.join("large"), "2000000")?,
             "it exceeds the limit"
         );
         quotas.set_limit(volume, 7, 4 << 20)?;
-        assert!(write(&volume.join("large"), "2000000")?);
+        assert!(try_write_unprivileged(&volume.join("large"), "2000000")?);
         Ok(())
     }
 
     /// Whether a test is skipped because the kernel has no quotas. `kontiki-vm` runs the tests on a kernel that has them.
-    fn is_left_out(disk: Option<&LoopDisk>) -> bool {
+    fn is_skipped(disk: Option<&LoopDisk>) -> bool {
         assert!(disk.is_some() || std::env::var_os("KONTIKI_TEST_HAS_QUOTAS").is_none());
         disk.is_none()
     }
@@ -248,10 +248,10 @@ mod tests {
     fn a_project_cannot_exceed_its_limit_if_the_kernel_has_quotas() {
         let ext4 = ["-O", "quota,project", "-E", "quotatype=prjquota"];
         for disk in [LoopDisk::ext4(&ext4, "prjquota"), LoopDisk::xfs("prjquota")] {
-            if let (false, Some(disk)) = (is_left_out(disk.as_ref()), disk) {
+            if let (false, Some(disk)) = (is_skipped(disk.as_ref()), disk) {
                 let volume = disk.path().join("volume");
                 std::fs::create_dir(&volume).expect("created");
-                exceed(&volume).expect("limited");
+                check_limit_is_enforced(&volume).expect("limited");
             }
         }
     }
@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn a_copy_counts_for_its_own_project_if_the_kernel_has_quotas() {
         let disk = LoopDisk::xfs("prjquota");
-        let (false, Some(disk)) = (is_left_out(disk.as_ref()), disk) else {
+        let (false, Some(disk)) = (is_skipped(disk.as_ref()), disk) else {
             return;
         };
         let (source, copy) = (disk.path().join("source"), disk.path().join("copy"));
@@ -267,13 +267,13 @@ mod tests {
             std::fs::create_dir(dir).expect("created");
             KernelProjectQuotas.set_project(dir, project).expect("set");
         }
-        assert!(write(&source.join("old"), "3000000").expect("started"));
+        assert!(try_write_unprivileged(&source.join("old"), "3000000").expect("started"));
         reflink_tree(&source, &copy, None).expect("copied");
         KernelProjectQuotas
             .set_limit(&copy, 8, 4 << 20)
             .expect("set");
-        assert!(write(&copy.join("small"), "500000").expect("started"));
-        assert!(!write(&copy.join("large"), "2000000").expect("started"));
+        assert!(try_write_unprivileged(&copy.join("small"), "500000").expect("started"));
+        assert!(!try_write_unprivileged(&copy.join("large"), "2000000").expect("started"));
     }
 
     #[test]
@@ -282,7 +282,7 @@ mod tests {
             let disk = disk.expect("the kernel has the file system");
             let volume = disk.path().join("volume");
             std::fs::create_dir(&volume).expect("created");
-            let refused = exceed(&volume);
+            let refused = check_limit_is_enforced(&volume);
             assert!(
                 matches!(refused, Err(QuotaError::Unsupported)),
                 "{refused:?}"

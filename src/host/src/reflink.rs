@@ -30,10 +30,10 @@ pub enum ReflinkError {
     Unsupported,
     /// The deadline has passed.
     #[error("the files were not copied in time")]
-    Deadline,
+    DeadlineExceeded,
     /// Directories are nested too deeply.
     #[error("directories are nested more than {DEPTH_MAX} levels deep")]
-    Depth,
+    TooDeep,
     /// The kernel refused.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -59,11 +59,11 @@ pub fn reflink_tree(
     let mut copy = TreeCopy {
         root: to.try_clone()?,
         deadline,
-        linked: HashMap::new(),
-        names: vec![0; XATTR_BYTES_MAX],
-        value: vec![0; XATTR_BYTES_MAX],
+        hard_links: HashMap::new(),
+        xattr_names: vec![0; XATTR_BYTES_MAX],
+        xattr_value: vec![0; XATTR_BYTES_MAX],
     };
-    copy.directory(&from, &to, Path::new(""))
+    copy.copy_directory(&from, &to, Path::new(""))
 }
 
 fn open_dir(parent: impl AsFd, name: impl rustix::path::Arg) -> Result<OwnedFd, Errno> {
@@ -76,16 +76,21 @@ struct TreeCopy {
     root: OwnedFd,
     deadline: Option<Instant>,
     /// The first path below the target of each hard-linked inode.
-    linked: HashMap<u64, PathBuf>,
-    names: Vec<u8>,
-    value: Vec<u8>,
+    hard_links: HashMap<u64, PathBuf>,
+    xattr_names: Vec<u8>,
+    xattr_value: Vec<u8>,
 }
 
 impl TreeCopy {
     /// Copies the directory at `path` below the source.
-    fn directory(&mut self, from: &OwnedFd, to: &OwnedFd, path: &Path) -> Result<(), ReflinkError> {
+    fn copy_directory(
+        &mut self,
+        from: &OwnedFd,
+        to: &OwnedFd,
+        path: &Path,
+    ) -> Result<(), ReflinkError> {
         if path.components().count() > DEPTH_MAX {
-            return Err(ReflinkError::Depth);
+            return Err(ReflinkError::TooDeep);
         }
         for entry in Dir::read_from(from)? {
             let entry = entry?;
@@ -94,37 +99,43 @@ impl TreeCopy {
                 continue;
             }
             if self.deadline.is_some_and(|d| Instant::now() > d) {
-                return Err(ReflinkError::Deadline);
+                return Err(ReflinkError::DeadlineExceeded);
             }
             let path = path.join(OsStr::from_bytes(name.to_bytes()));
             let stat = fs::statat(from, name, AtFlags::SYMLINK_NOFOLLOW)?;
             match FileType::from_raw_mode(stat.st_mode) {
                 FileType::Directory => {
                     fs::mkdirat(to, name, Mode::RWXU)?;
-                    self.directory(&open_dir(from, name)?, &open_dir(to, name)?, &path)?;
+                    self.copy_directory(&open_dir(from, name)?, &open_dir(to, name)?, &path)?;
                 }
-                _ if self.link(to, name, &stat, &path)? => {}
-                FileType::RegularFile => self.file(from, to, name)?,
-                _ => special_file(from, to, name, &stat)?,
+                _ if self.link_if_copied(to, name, &stat, &path)? => {}
+                FileType::RegularFile => self.copy_file(from, to, name)?,
+                _ => copy_special_file(from, to, name, &stat)?,
             }
         }
         // The attributes are copied last, because new entries change the times and would inherit a default ACL.
-        self.attributes(from, to)
+        self.copy_attributes(from, to)
     }
 
     /// Creates a hard link if the inode was copied under another name. Returns whether it was.
-    fn link(&mut self, to: &OwnedFd, name: &CStr, stat: &Stat, path: &Path) -> Result<bool, Errno> {
-        if let Some(first) = self.linked.get(&stat.st_ino) {
+    fn link_if_copied(
+        &mut self,
+        to: &OwnedFd,
+        name: &CStr,
+        stat: &Stat,
+        path: &Path,
+    ) -> Result<bool, Errno> {
+        if let Some(first) = self.hard_links.get(&stat.st_ino) {
             fs::linkat(&self.root, first, to, name, AtFlags::empty())?;
             return Ok(true);
         }
-        if stat.st_nlink > 1 && self.linked.len() < LINKED_FILES_MAX {
-            self.linked.insert(stat.st_ino, path.to_owned());
+        if stat.st_nlink > 1 && self.hard_links.len() < LINKED_FILES_MAX {
+            self.hard_links.insert(stat.st_ino, path.to_owned());
         }
         Ok(false)
     }
 
-    fn file(&mut self, from: &OwnedFd, to: &OwnedFd, name: &CStr) -> Result<(), ReflinkError> {
+    fn copy_file(&mut self, from: &OwnedFd, to: &OwnedFd, name: &CStr) -> Result<(), ReflinkError> {
         // A FIFO that has replaced the file must not block.
         let read = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let original = fs::openat(from, name, read, Mode::empty())?;
@@ -134,19 +145,19 @@ impl TreeCopy {
             Errno::OPNOTSUPP | Errno::NOTTY => ReflinkError::Unsupported,
             e => e.into(),
         })?;
-        self.attributes(&original, &copy)
+        self.copy_attributes(&original, &copy)
     }
 
     /// Copies the attributes. The owner is set first, because changing it clears setuid bits and capabilities.
-    fn attributes(&mut self, from: &OwnedFd, to: &OwnedFd) -> Result<(), ReflinkError> {
+    fn copy_attributes(&mut self, from: &OwnedFd, to: &OwnedFd) -> Result<(), ReflinkError> {
         let stat = fs::fstat(from)?;
         let (user, group) = owner(&stat);
         fs::fchown(to, user, group)?;
-        let names_len = fs::flistxattr(from, &mut self.names[..])?;
-        let names = self.names[..names_len].split(|b| *b == 0);
+        let names_len = fs::flistxattr(from, &mut self.xattr_names[..])?;
+        let names = self.xattr_names[..names_len].split(|b| *b == 0);
         for name in names.filter(|name| !name.is_empty()) {
-            let bytes = fs::fgetxattr(from, name, &mut self.value[..])?;
-            fs::fsetxattr(to, name, &self.value[..bytes], XattrFlags::empty())?;
+            let bytes = fs::fgetxattr(from, name, &mut self.xattr_value[..])?;
+            fs::fsetxattr(to, name, &self.xattr_value[..bytes], XattrFlags::empty())?;
         }
         fs::fchmod(to, Mode::from_raw_mode(stat.st_mode))?;
         Ok(fs::futimens(to, &times(&stat))?)
@@ -154,7 +165,7 @@ impl TreeCopy {
 }
 
 /// Copies a symbolic link, FIFO, socket or device.
-fn special_file(from: &OwnedFd, to: &OwnedFd, name: &CStr, stat: &Stat) -> Result<(), Errno> {
+fn copy_special_file(from: &OwnedFd, to: &OwnedFd, name: &CStr, stat: &Stat) -> Result<(), Errno> {
     let kind = FileType::from_raw_mode(stat.st_mode);
     if kind == FileType::Symlink {
         fs::symlinkat(fs::readlinkat(from, name, Vec::new())?, to, name)?;
@@ -262,7 +273,10 @@ mod tests {
         let disk = LoopDisk::ext4(&[], "").expect("the kernel has ext4");
         let (source, target) = directories(&disk);
         let late = reflink_tree(&source, &target, Some(Instant::now()));
-        assert!(matches!(late, Err(ReflinkError::Deadline)), "{late:?}");
+        assert!(
+            matches!(late, Err(ReflinkError::DeadlineExceeded)),
+            "{late:?}"
+        );
         let refused = reflink_tree(&source, &target, None);
         assert!(
             matches!(refused, Err(ReflinkError::Unsupported)),
@@ -271,6 +285,6 @@ mod tests {
         let deep = disk.path().join("deep");
         std::fs::create_dir_all(deep.join("d/".repeat(DEPTH_MAX + 1))).expect("created");
         let refused = reflink_tree(&deep, &target, None);
-        assert!(matches!(refused, Err(ReflinkError::Depth)), "{refused:?}");
+        assert!(matches!(refused, Err(ReflinkError::TooDeep)), "{refused:?}");
     }
 }

@@ -22,13 +22,13 @@ pub fn remove_tree(root: &Path) -> io::Result<()> {
     let root_dir = openat(CWD, root, flags, Mode::empty())?;
     let mut serial = 0_u64;
     let mut pending: Vec<OsString> = Vec::new();
-    empty(&root_dir, |name| {
+    remove_entries(&root_dir, |name| {
         pending.push(name.to_owned());
         Ok(())
     })?;
     while let Some(name) = pending.pop() {
         let dir = openat(&root_dir, &name, flags | OFlags::NOFOLLOW, Mode::empty())?;
-        empty(&dir, |nested| {
+        remove_entries(&dir, |nested| {
             let new_name = loop {
                 serial += 1;
                 let new_name = format!("..removed-{serial}");
@@ -46,8 +46,11 @@ pub fn remove_tree(root: &Path) -> io::Result<()> {
     fs::remove_dir(root)
 }
 
-/// Removes the files and the empty subdirectories of a directory. The names of non-empty subdirectories are passed to `keep`.
-fn empty(dir: &OwnedFd, mut keep: impl FnMut(&OsStr) -> io::Result<()>) -> io::Result<()> {
+/// Removes the files and the empty subdirectories of a directory. The names of non-empty subdirectories are passed to `on_non_empty`.
+fn remove_entries(
+    dir: &OwnedFd,
+    mut on_non_empty: impl FnMut(&OsStr) -> io::Result<()>,
+) -> io::Result<()> {
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = OsStr::from_bytes(entry.file_name().to_bytes());
@@ -59,7 +62,7 @@ fn empty(dir: &OwnedFd, mut keep: impl FnMut(&OsStr) -> io::Result<()>) -> io::R
             result => result,
         };
         match removed {
-            Err(Errno::NOTEMPTY) => keep(name)?,
+            Err(Errno::NOTEMPTY) => on_non_empty(name)?,
             result => result?,
         }
     }

@@ -27,7 +27,7 @@ pub fn is_enabled() -> bool {
 ///
 /// # Errors
 /// The file does not exist, its file system has no labels, or the policy does not have the label.
-pub fn share_with_containers(path: &Path) -> io::Result<()> {
+pub fn set_shared_container_label(path: &Path) -> io::Result<()> {
     let label = SHARED_LABEL.as_bytes();
     rustix::fs::setxattr(path, "security.selinux", label, XattrFlags::empty())?;
     Ok(())

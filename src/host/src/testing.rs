@@ -12,7 +12,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 pub use bridged_host::{BridgedHost, member_ip, member_ipv6};
 
-static NUMBER: AtomicU32 = AtomicU32::new(0);
+static NEXT_NAMESPACE_NUMBER: AtomicU32 = AtomicU32::new(0);
 
 /// Runs a program and returns its standard output.
 ///
@@ -41,10 +41,10 @@ impl NetworkNamespace {
     /// # Panics
     /// If it cannot be created.
     pub fn new(tag: &str) -> NetworkNamespace {
-        let number = NUMBER.fetch_add(1, Ordering::SeqCst);
+        let number = NEXT_NAMESPACE_NUMBER.fetch_add(1, Ordering::SeqCst);
         let ns = NetworkNamespace(format!("kn{}-{number}-{tag}", std::process::id()));
         run("ip", &["netns", "add", &ns.0]);
-        ns.inside(|| {
+        ns.run_inside(|| {
             // IPv6 neighbour discovery would disturb packet counters.
             std::fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "1").expect("a setting");
         });
@@ -57,7 +57,7 @@ impl NetworkNamespace {
     /// # Panics
     /// If the kernel has no IPv6.
     pub fn enable_ipv6(&self) {
-        self.inside(|| {
+        self.run_inside(|| {
             let links = std::fs::read_dir("/proc/sys/net/ipv6/conf").expect("the kernel has IPv6");
             let links: Vec<_> = links.map(|link| link.expect("readable").path()).collect();
             for name in ["accept_dad", "disable_ipv6"] {
@@ -110,7 +110,7 @@ impl NetworkNamespace {
     }
 
     /// Calls a function on a thread in this namespace.
-    pub fn inside<R: Send>(&self, f: impl FnOnce() -> R + Send) -> R {
+    pub fn run_inside<R: Send>(&self, f: impl FnOnce() -> R + Send) -> R {
         let path = self.path();
         std::thread::scope(|s| {
             let thread = s.spawn(move || {
@@ -128,7 +128,7 @@ impl NetworkNamespace {
     /// # Panics
     /// If the future panics.
     pub fn block_on<F: Future<Output: Send>>(&self, make: impl FnOnce() -> F + Send) -> F::Output {
-        self.inside(|| {
+        self.run_inside(|| {
             // Threads of a multi-threaded runtime would be in another namespace.
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -138,7 +138,7 @@ impl NetworkNamespace {
     }
 
     /// Starts a thread in this namespace.
-    pub fn thread(&self, f: impl FnOnce() + Send + 'static) -> std::thread::JoinHandle<()> {
+    pub fn spawn_thread(&self, f: impl FnOnce() + Send + 'static) -> std::thread::JoinHandle<()> {
         let path = self.path();
         std::thread::spawn(move || {
             enter(&path);

@@ -24,16 +24,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Ok(());
     }
     ipvs.run(&Command::SetService(service)).await?;
-    let wanted: BTreeSet<SocketAddr> = servers.iter().copied().collect();
+    let desired: BTreeSet<SocketAddr> = servers.iter().copied().collect();
     let current = ipvs.destinations(&key).await?;
     let obsolete = current
         .iter()
         .map(|d| d.destination.address)
-        .filter(|a| !wanted.contains(a));
+        .filter(|a| !desired.contains(a));
     let commands: Vec<Command> = obsolete
         .map(|a| Command::RemoveDestination(key, a))
         .chain(
-            wanted
+            desired
                 .iter()
                 .map(|a| Command::SetDestination(key, Destination::new(*a))),
         )

@@ -11,7 +11,7 @@ use crate::{Command, Destination, Service, ServiceKey};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MessageInfo {
     /// The index of the command.
-    pub(crate) command: usize,
+    pub(crate) command_index: usize,
     /// Errors that mean that the desired state already exists.
     pub(crate) ignored_errors: &'static [Errno],
 }
@@ -25,24 +25,24 @@ pub(crate) struct Batch {
 
 impl Batch {
     /// Encodes the commands; the first one has the index `offset`.
-    pub(crate) fn of(commands: &[Command], offset: usize, requests: RequestBatch) -> Batch {
+    pub(crate) fn encode(commands: &[Command], offset: usize, requests: RequestBatch) -> Batch {
         let messages = Vec::with_capacity(commands.len() * 2);
         let mut batch = Batch { requests, messages };
         for (i, command) in commands.iter().enumerate() {
             let is_last = i + 1 == commands.len();
-            batch.command(offset + i, command, is_last);
+            batch.push_command(offset + i, command, is_last);
         }
         batch
     }
 
     /// Encodes one command. `is_last` marks the last message of the batch, the only one that asks for an acknowledgement.
-    fn command(&mut self, index: usize, command: &Command, is_last: bool) {
+    fn push_command(&mut self, index: usize, command: &Command, is_last: bool) {
         const NONE: &[Errno] = &[];
         let mut push = |id, is_last, ignored_errors, body: &dyn Fn(&mut Writer)| {
             self.requests.push(id, is_last, body);
             let command = index;
             self.messages.push(MessageInfo {
-                command,
+                command_index: command,
                 ignored_errors,
             });
         };

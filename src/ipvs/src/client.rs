@@ -85,7 +85,7 @@ impl Ipvs {
     /// Executes a command.
     ///
     /// # Errors
-    /// [`Error::Refused`], in which case nothing has changed; [`Error::AnswerLost`].
+    /// [`Error::Refused`], in which case nothing has changed; [`Error::ReplyLost`].
     pub async fn run(&self, command: &Command) -> Result<(), Error> {
         let result = self.run_all(std::slice::from_ref(command)).await;
         result.map_err(|mut e| e.failures.remove(0).error)
@@ -108,7 +108,7 @@ impl Ipvs {
                     let (operation, source) = (c.to_string(), source.clone());
                     Failure {
                         index,
-                        error: Error::AnswerLost { operation, source },
+                        error: Error::ReplyLost { operation, source },
                     }
                 }));
                 break;
@@ -131,8 +131,8 @@ impl Ipvs {
         failures: &mut Vec<Failure>,
     ) -> Result<(), ExchangeError> {
         let mut connection = self.connection.lock().await;
-        let requests = connection.requests(self.family.0, self.family.1);
-        let Batch { requests, messages } = Batch::of(commands, offset, requests);
+        let requests = connection.new_batch(self.family.0, self.family.1);
+        let Batch { requests, messages } = Batch::encode(commands, offset, requests);
         connection
             .exchange(requests, |message, errno| {
                 let info = messages[message];
@@ -140,11 +140,13 @@ impl Ipvs {
                     .ignored_errors
                     .contains(&Errno::from_raw_os_error(errno));
                 // The second message of a command may fail because the first one did.
-                let is_reported = failures.last().is_some_and(|f| f.index == info.command);
+                let is_reported = failures
+                    .last()
+                    .is_some_and(|f| f.index == info.command_index);
                 if !is_ignored && !is_reported {
-                    let command = &commands[info.command - offset];
+                    let command = &commands[info.command_index - offset];
                     failures.push(Failure {
-                        index: info.command,
+                        index: info.command_index,
                         error: to_error(ExchangeError::Refused(errno), command, Some(command)),
                     });
                 }
@@ -256,7 +258,7 @@ impl Ipvs {
         &self,
         service_key: &ServiceKey,
     ) -> Result<Vec<DestinationEntry>, Error> {
-        let all = self.destinations_if_any(service_key).await?;
+        let all = self.destinations_or_empty(service_key).await?;
         // The kernel returns the same answer for a service without destinations and for one that does not exist.
         if all.is_empty() && self.service(service_key).await?.is_none() {
             return Err(Error::Refused {
@@ -267,7 +269,7 @@ impl Ipvs {
         Ok(all)
     }
 
-    async fn destinations_if_any(
+    async fn destinations_or_empty(
         &self,
         service_key: &ServiceKey,
     ) -> Result<Vec<DestinationEntry>, Error> {
@@ -296,7 +298,7 @@ impl Ipvs {
         let services = self.services().await?;
         let mut table = Vec::with_capacity(services.len());
         for entry in services {
-            let destinations = self.destinations_if_any(&entry.service.key).await?;
+            let destinations = self.destinations_or_empty(&entry.service.key).await?;
             table.push((entry, destinations));
         }
         Ok(table)
@@ -335,14 +337,14 @@ fn nested_object(answer: Value<'_>, kind: u16) -> Result<Value<'_>, Malformed> {
 fn to_error(error: ExchangeError, operation: &dyn Display, command: Option<&Command>) -> Error {
     let operation = operation.to_string();
     match error {
-        ExchangeError::Io(e) => Error::AnswerLost {
+        ExchangeError::Io(e) => Error::ReplyLost {
             operation,
             source: Arc::new(e),
         },
         ExchangeError::Malformed(what) => Error::Malformed { operation, what },
         ExchangeError::Refused(errno) => Error::Refused {
             operation,
-            reason: Reason::of(errno, command),
+            reason: Reason::from_errno(errno, command),
         },
     }
 }

@@ -60,7 +60,7 @@ pub(crate) struct RequestBatch {
     family: u16,
     version: u8,
     /// The sequence number of the first message.
-    first: u32,
+    first_sequence: u32,
     count: u32,
 }
 
@@ -68,11 +68,11 @@ impl RequestBatch {
     /// Adds a message. The last one is acknowledged, which ends the exchange.
     pub(crate) fn push(&mut self, command: u8, is_last: bool, body: impl FnOnce(&mut Writer)) {
         let flags = NLM_F_REQUEST | if is_last { NLM_F_ACK } else { 0 };
-        self.push_with(command, flags, body);
+        self.push_with_flags(command, flags, body);
     }
 
-    fn push_with(&mut self, command: u8, flags: u16, body: impl FnOnce(&mut Writer)) {
-        let (version, sequence) = (self.version, self.first.wrapping_add(self.count));
+    fn push_with_flags(&mut self, command: u8, flags: u16, body: impl FnOnce(&mut Writer)) {
+        let (version, sequence) = (self.version, self.first_sequence.wrapping_add(self.count));
         self.writer.frame(self.family, flags, sequence, |w| {
             w.command(command, version);
             body(w);
@@ -86,7 +86,7 @@ impl RequestBatch {
 enum PendingReply {
     Nothing,
     /// All replies up to the acknowledgement of this sequence number.
-    EndOf(u32),
+    UntilAck(u32),
     /// An unknown set of replies was lost, for instance because the buffer was full.
     Lost,
 }
@@ -125,26 +125,26 @@ impl Connection {
     }
 
     /// An empty batch for a family.
-    pub(crate) fn requests(&self, family: u16, version: u8) -> RequestBatch {
+    pub(crate) fn new_batch(&self, family: u16, version: u8) -> RequestBatch {
         RequestBatch {
             writer: Writer::default(),
             family,
             version,
-            first: self.next_sequence,
+            first_sequence: self.next_sequence,
             count: 0,
         }
     }
 
-    /// Sends a batch and calls `refused` with the index and errno of each refused message.
+    /// Sends a batch and calls `on_refusal` with the index and errno of each refused message.
     pub(crate) async fn exchange(
         &mut self,
         requests: RequestBatch,
-        mut refused: impl FnMut(usize, i32),
+        mut on_refusal: impl FnMut(usize, i32),
     ) -> Result<(), ExchangeError> {
-        let first = requests.first;
+        let first = requests.first_sequence;
         self.transact(&requests, |sequence, _, body| {
             if let Body::End(Err(errno)) = body {
-                refused(sequence.wrapping_sub(first) as usize, errno);
+                on_refusal(sequence.wrapping_sub(first) as usize, errno);
             }
             Ok(())
         })
@@ -159,14 +159,14 @@ impl Connection {
         body: impl FnOnce(&mut Writer),
         mut read: impl FnMut(Value<'_>) -> Result<T, Malformed>,
     ) -> Result<T, ExchangeError> {
-        let mut requests = self.requests(family, version);
+        let mut requests = self.new_batch(family, version);
         requests.push(command, true, body);
         let (mut answer, mut refusal) = (None, None);
         self.transact(&requests, |_, _, body| {
             match body {
                 Body::Message { attributes, .. } => answer = Some(read(attributes)?),
                 Body::End(Err(errno)) => refusal = Some(errno),
-                Body::End(Ok(())) | Body::Nothing => {}
+                Body::End(Ok(())) | Body::Noop => {}
             }
             Ok(())
         })
@@ -185,8 +185,8 @@ impl Connection {
         body: impl FnOnce(&mut Writer),
         mut read: impl FnMut(Value<'_>) -> Result<(), Malformed>,
     ) -> Result<DumpSummary, ExchangeError> {
-        let mut requests = self.requests(family, version);
-        requests.push_with(command, NLM_F_REQUEST | NLM_F_DUMP, body);
+        let mut requests = self.new_batch(family, version);
+        requests.push_with_flags(command, NLM_F_REQUEST | NLM_F_DUMP, body);
         let (mut summary, mut refusal) = (DumpSummary::default(), None);
         let mut last_part = 0;
         self.transact(&requests, |_, (part, flags), body| {
@@ -200,7 +200,7 @@ impl Connection {
                     read(attributes)?;
                 }
                 Body::End(Err(errno)) => refusal = Some(errno),
-                Body::End(Ok(())) | Body::Nothing => {}
+                Body::End(Ok(())) | Body::Noop => {}
             }
             Ok(())
         })
@@ -218,13 +218,13 @@ impl Connection {
         self.drain_replies().await?;
         self.socket.send(requests.writer.bytes()).await?;
         // There is no `await` between sending and this line, so the state is correct even if the future is dropped.
-        self.next_sequence = requests.first.wrapping_add(requests.count);
-        self.pending = PendingReply::EndOf(self.next_sequence.wrapping_sub(1));
+        self.next_sequence = requests.first_sequence.wrapping_add(requests.count);
+        self.pending = PendingReply::UntilAck(self.next_sequence.wrapping_sub(1));
         let (mut result, mut part) = (Ok(()), 0);
         while self.pending != PendingReply::Nothing {
             part += 1;
             self.receive(|sequence, flags, body| {
-                if sequence.wrapping_sub(requests.first) < requests.count {
+                if sequence.wrapping_sub(requests.first_sequence) < requests.count {
                     let parsed = on_reply(sequence, (part, flags), body);
                     result = std::mem::replace(&mut result, Ok(())).and(parsed);
                 }
@@ -239,7 +239,7 @@ impl Connection {
         loop {
             match self.pending {
                 PendingReply::Nothing => return Ok(()),
-                PendingReply::EndOf(_) => match self.receive(|_, _, _| {}).await {
+                PendingReply::UntilAck(_) => match self.receive(|_, _, _| {}).await {
                     Err(_) if self.pending == PendingReply::Lost => {}
                     other => other?,
                 },
@@ -252,7 +252,7 @@ impl Connection {
                     noop.frame(NLMSG_NOOP, flags, sequence, |_| {});
                     self.socket.send(noop.bytes()).await?;
                     self.next_sequence = sequence.wrapping_add(1);
-                    self.pending = PendingReply::EndOf(sequence);
+                    self.pending = PendingReply::UntilAck(sequence);
                 }
             }
         }
@@ -274,7 +274,7 @@ impl Connection {
             };
             on_reply(frame.sequence, frame.flags, frame.body);
             if matches!(frame.body, Body::End(_))
-                && self.pending == PendingReply::EndOf(frame.sequence)
+                && self.pending == PendingReply::UntilAck(frame.sequence)
             {
                 self.pending = PendingReply::Nothing;
             }

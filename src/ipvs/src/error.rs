@@ -36,7 +36,7 @@ pub enum Error {
     #[error(
         "the kernel's reply was lost: the attempt to {operation} may or may not have succeeded"
     )]
-    AnswerLost {
+    ReplyLost {
         /// The operation and its object.
         operation: String,
         /// The cause.
@@ -93,7 +93,7 @@ pub enum Reason {
 
 impl Reason {
     /// The meaning of an errno as the result of a command.
-    pub(crate) fn of(errno: i32, command: Option<&Command>) -> Reason {
+    pub(crate) fn from_errno(errno: i32, command: Option<&Command>) -> Reason {
         match Errno::from_raw_os_error(errno) {
             Errno::EXIST => Reason::AlreadyExists,
             Errno::SRCH => Reason::NoSuchService,

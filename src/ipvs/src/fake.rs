@@ -51,7 +51,7 @@ struct KernelState {
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
     /// The number of answers that will not fit into the socket's buffer.
-    pub(crate) lost_answers: u32,
+    pub(crate) lost_replies: u32,
     /// Changes by another program. One is applied between each two messages of a netlink dump.
     pub(crate) changes_between_parts: std::collections::VecDeque<crate::Command>,
 }
@@ -80,7 +80,7 @@ impl Kernel {
     }
 
     /// The number of messages that have changed something.
-    pub fn changes(&self) -> u64 {
+    pub fn change_count(&self) -> u64 {
         self.0.lock().changes
     }
 
@@ -102,7 +102,10 @@ impl Kernel {
         entry.inactive_connections = inactive;
     }
 
-    fn change(&self, change: impl FnOnce(&mut Table) -> Result<(), Errno>) -> Result<(), Errno> {
+    fn apply_change(
+        &self,
+        change: impl FnOnce(&mut Table) -> Result<(), Errno>,
+    ) -> Result<(), Errno> {
         let mut state = self.0.lock();
         if state.pending_refusals > 0 {
             state.pending_refusals -= 1;
@@ -114,7 +117,7 @@ impl Kernel {
     }
 
     #[cfg(test)]
-    pub(crate) fn faults(&self, set: impl FnOnce(&mut Faults)) {
+    pub(crate) fn inject_faults(&self, set: impl FnOnce(&mut Faults)) {
         set(&mut self.0.lock().faults);
     }
 

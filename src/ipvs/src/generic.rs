@@ -51,7 +51,7 @@ pub fn find(bytes: &[u8], kind: u16) -> Option<&[u8]> {
 /// The kernel's error; [`io::ErrorKind::Unsupported`] if the kernel lacks the family.
 pub async fn run(family: &str, command: u8, attributes: &[u8]) -> io::Result<()> {
     let (mut connection, id) = connect(family).await?;
-    let mut requests = connection.requests(id, VERSION);
+    let mut requests = connection.new_batch(id, VERSION);
     requests.push(command, true, |writer| writer.raw(attributes));
     let mut result = Ok(());
     let on_refusal = |_, errno| result = Err(io::Error::from_raw_os_error(errno));

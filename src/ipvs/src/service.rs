@@ -122,33 +122,33 @@ pub struct Scheduler(Cow<'static, str>);
 
 impl Scheduler {
     /// Round robin.
-    pub const RR: Scheduler = Scheduler::known("rr");
+    pub const RR: Scheduler = Scheduler::builtin("rr");
     /// Weighted round robin.
-    pub const WRR: Scheduler = Scheduler::known("wrr");
+    pub const WRR: Scheduler = Scheduler::builtin("wrr");
     /// Least connections.
-    pub const LC: Scheduler = Scheduler::known("lc");
+    pub const LC: Scheduler = Scheduler::builtin("lc");
     /// Weighted least connections.
-    pub const WLC: Scheduler = Scheduler::known("wlc");
+    pub const WLC: Scheduler = Scheduler::builtin("wlc");
     /// Weighted failover: the available destination with the highest weight.
-    pub const FO: Scheduler = Scheduler::known("fo");
+    pub const FO: Scheduler = Scheduler::builtin("fo");
     /// Weighted overflow: as [`Scheduler::FO`], but a destination is full when it has as many connections as its weight.
-    pub const OVF: Scheduler = Scheduler::known("ovf");
+    pub const OVF: Scheduler = Scheduler::builtin("ovf");
     /// Locality-based least connections.
-    pub const LBLC: Scheduler = Scheduler::known("lblc");
+    pub const LBLC: Scheduler = Scheduler::builtin("lblc");
     /// Locality-based least connections with replication.
-    pub const LBLCR: Scheduler = Scheduler::known("lblcr");
+    pub const LBLCR: Scheduler = Scheduler::builtin("lblcr");
     /// By a hash of the destination address.
-    pub const DH: Scheduler = Scheduler::known("dh");
+    pub const DH: Scheduler = Scheduler::builtin("dh");
     /// By a hash of the client's address; see [`ServiceFlags::SH_PORT`].
-    pub const SH: Scheduler = Scheduler::known("sh");
+    pub const SH: Scheduler = Scheduler::builtin("sh");
     /// Maglev hashing: as [`Scheduler::SH`], but most clients keep their destination when the set of destinations changes.
-    pub const MH: Scheduler = Scheduler::known("mh");
+    pub const MH: Scheduler = Scheduler::builtin("mh");
     /// Shortest expected delay.
-    pub const SED: Scheduler = Scheduler::known("sed");
+    pub const SED: Scheduler = Scheduler::builtin("sed");
     /// Never queue: an idle destination if there is one, otherwise the shortest expected delay.
-    pub const NQ: Scheduler = Scheduler::known("nq");
+    pub const NQ: Scheduler = Scheduler::builtin("nq");
     /// Power of two choices: the less loaded of two random destinations.
-    pub const TWOS: Scheduler = Scheduler::known("twos");
+    pub const TWOS: Scheduler = Scheduler::builtin("twos");
 
     const ALL: [Scheduler; 14] = [
         Scheduler::RR,
@@ -167,18 +167,18 @@ impl Scheduler {
         Scheduler::TWOS,
     ];
 
-    const fn known(name: &'static str) -> Scheduler {
+    const fn builtin(name: &'static str) -> Scheduler {
         Scheduler(Cow::Borrowed(name))
     }
 
     /// A scheduler by its name in the kernel. Known names need no allocation.
-    pub(crate) fn read(name: &str) -> Scheduler {
+    pub(crate) fn from_kernel_name(name: &str) -> Scheduler {
         let known = Scheduler::ALL.into_iter().find(|s| s.0 == name);
         known.unwrap_or_else(|| Scheduler(Cow::Owned(name.to_owned())))
     }
 
     /// Whether this is one of the schedulers that Linux ships.
-    pub(crate) fn is_known(&self) -> bool {
+    pub(crate) fn is_builtin(&self) -> bool {
         Scheduler::ALL.contains(self)
     }
 
@@ -209,7 +209,7 @@ impl FromStr for Scheduler {
                 .bytes()
                 .all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
         if fits {
-            Ok(Scheduler::read(name))
+            Ok(Scheduler::from_kernel_name(name))
         } else {
             Err(InvalidName(name.to_owned()))
         }

@@ -154,7 +154,7 @@ pub(crate) enum Body<'a> {
     /// The end of the reply to a request: success, or an errno.
     End(Result<(), i32>),
     /// An empty message.
-    Nothing,
+    Noop,
     /// A message of a generic netlink family.
     Message { command: u8, attributes: Value<'a> },
 }
@@ -197,7 +197,7 @@ fn parse((kind, flags, sequence): (u16, u16, u32), body: &[u8]) -> Result<Frame<
                 .map_or(0, NonZero::get);
             Body::End(if code < 0 { Err(-code) } else { Ok(()) })
         }
-        NLMSG_NOOP => Body::Nothing,
+        NLMSG_NOOP => Body::Noop,
         _ => {
             let header =
                 GenlHeader::parse(body).map_err(|_| Malformed("a message has no header"))?;

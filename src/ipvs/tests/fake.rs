@@ -3,37 +3,37 @@
 #[path = "kernel/rules.rs"]
 mod rules;
 
-async fn connected() -> ipvs_rs::Ipvs {
+async fn fake_ipvs() -> ipvs_rs::Ipvs {
     let kernel = ipvs_rs::fake::Kernel::default();
     kernel.connect().await.expect("a kernel with IPVS")
 }
 
 #[tokio::test]
 async fn strict_commands_fail_where_idempotent_ones_do_not() {
-    rules::strict_commands_fail_where_idempotent_ones_do_not(&connected().await).await;
+    rules::strict_commands_fail_where_idempotent_ones_do_not(&fake_ipvs().await).await;
 }
 
 #[tokio::test]
 async fn entries_read_back_are_equal_to_those_written() {
-    rules::entries_read_back_are_equal_to_those_written(&connected().await).await;
+    rules::entries_read_back_are_equal_to_those_written(&fake_ipvs().await).await;
 }
 
 #[tokio::test]
 async fn an_update_changes_only_the_flags_in_its_mask() {
-    rules::an_update_changes_only_the_flags_in_its_mask(&connected().await).await;
+    rules::an_update_changes_only_the_flags_in_its_mask(&fake_ipvs().await).await;
 }
 
 #[tokio::test]
 async fn an_error_names_operation_object_and_reason() {
-    rules::an_error_names_operation_object_and_reason(&connected().await).await;
+    rules::an_error_names_operation_object_and_reason(&fake_ipvs().await).await;
 }
 
 #[tokio::test]
 async fn a_batch_reports_failed_commands_and_executes_the_others() {
-    rules::a_batch_reports_failed_commands_and_executes_the_others(&connected().await).await;
+    rules::a_batch_reports_failed_commands_and_executes_the_others(&fake_ipvs().await).await;
 }
 
 #[tokio::test]
 async fn zero_timeouts_are_unchanged() {
-    rules::zero_timeouts_are_unchanged(&connected().await).await;
+    rules::a_timeout_of_zero_keeps_the_current_value(&fake_ipvs().await).await;
 }

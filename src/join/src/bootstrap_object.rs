@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use kontiki_api::Resource;
-use kontiki_base::{Backoff, Tasks, chain};
+use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
 use serde_json::{Value, json};
 
@@ -56,7 +56,7 @@ pub fn apply(
             match applied {
                 Ok(()) => return,
                 Err(e) => tracing::warn!(
-                    error = chain(&e),
+                    error = error_chain(&e),
                     "the bootstrap objects are not applied yet, trying again"
                 ),
             }

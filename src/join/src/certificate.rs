@@ -84,10 +84,10 @@ pub async fn request(
     profile: &Profile,
     timeout: Option<Duration>,
 ) -> Result<Identity, CertificateError> {
-    let pending = rotation::request(profile)?;
+    let pending = rotation::generate_request(profile)?;
     let resource = known::certificatesigningrequests();
     let created = client
-        .create(resource, "", &object(purpose, &pending))
+        .create(resource, "", &csr_object(purpose, &pending))
         .await?;
     let name = kontiki_api::object::name(&created).to_owned();
     let start = tokio::time::Instant::now();
@@ -111,7 +111,7 @@ pub async fn request(
     }
 }
 
-fn object(purpose: Purpose, pending: &PendingIdentity) -> Value {
+fn csr_object(purpose: Purpose, pending: &PendingIdentity) -> Value {
     let resource = known::certificatesigningrequests();
     json!({
         "apiVersion": resource.api_version(), "kind": resource.kind,
@@ -180,14 +180,14 @@ mod tests {
     /// Sets the status of the next request.
     async fn set_status(api: &FakeApi, status: impl Fn(&Value) -> Value) {
         let resource = known::certificatesigningrequests();
-        let mut made = loop {
+        let mut csr = loop {
             match api.objects(resource).pop() {
-                Some(made) => break made,
+                Some(csr) => break csr,
                 None => tokio::time::sleep(Duration::from_millis(1)).await,
             }
         };
-        made["status"] = status(&made);
-        api.put(resource, made);
+        csr["status"] = status(&csr);
+        api.put(resource, csr);
     }
 
     #[tokio::test]
@@ -195,20 +195,20 @@ mod tests {
         let api = FakeApi::default();
         let client = Client::new(api.api(), "test");
         let ca = Ca::create("kubernetes").expect("a CA");
-        let sign = |made: &Value| {
-            let spec = &made["spec"];
+        let sign = |csr: &Value| {
+            let spec = &csr["spec"];
             assert_eq!(
                 spec["signerName"],
                 "kubernetes.io/kube-apiserver-client-kubelet"
             );
             let text = STANDARD.decode(spec["request"].as_str().expect("text"));
             let now = Timestamp::now();
-            let terms = SigningPolicy {
+            let policy = SigningPolicy {
                 usages: vec![Usage::ClientAuth],
                 not_before: now - SignedDuration::from_mins(1),
                 not_after: now + SignedDuration::from_mins(1),
             };
-            let pem = ca.sign(&text.expect("base64"), &terms).expect("signed");
+            let pem = ca.sign(&text.expect("base64"), &policy).expect("signed");
             json!({"certificate": STANDARD.encode(pem)})
         };
         let profile = node().client_profile();

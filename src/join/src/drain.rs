@@ -164,7 +164,7 @@ async fn evict(client: &Client, pod: &PodView) -> Result<(), CallError> {
         Err(e) if e.is_not_found() || e.is_conflict() => Ok(()),
         // A PodDisruptionBudget currently blocks the eviction.
         Err(e)
-            if e.refusal()
+            if e.api_error()
                 .is_some_and(|r| r.reason() == Reason::TooManyRequests) =>
         {
             Ok(())

@@ -25,7 +25,7 @@ const POD_NETWORK_KEY: &str = "PodNetwork";
 pub const KUBELET_CONFIG: &str = "kubelet-config";
 const KUBELET_KEY: &str = "kubelet";
 /// The group of bootstrap tokens for workers.
-const WORKER_TOKENS: &str = "system:bootstrappers:kubeadm:default-node-token";
+const WORKER_TOKEN_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 /// The flag of the API server with the range of node ports.
 const NODE_PORTS_FLAG: &str = "service-node-port-range";
 
@@ -117,7 +117,7 @@ fn kubelet_configuration(config: &ClusterConfiguration) -> Value {
 /// The permissions for joining, under kubeadm's names.
 fn roles() -> Vec<BootstrapObject> {
     let (tokens, nodes) = (
-        subject("Group", WORKER_TOKENS),
+        subject("Group", WORKER_TOKEN_GROUP),
         subject("Group", "system:nodes"),
     );
     let anonymous = subject("User", "system:anonymous");
@@ -227,7 +227,7 @@ pub fn pod_network(cluster: &Value) -> Result<PodNetworkOptions, String> {
 ///
 /// # Errors
 /// A message that names the missing or invalid field.
-pub fn read(cluster: &Value, kubelet: &Value) -> Result<ClusterConfiguration, String> {
+pub fn parse_config_maps(cluster: &Value, kubelet: &Value) -> Result<ClusterConfiguration, String> {
     let pod_network = pod_network(cluster)?;
     let cluster: ClusterConfigurationText = parse(cluster, KUBEADM_CONFIG, CLUSTER_KEY)?;
     let kubelet: KubeletConfigurationText = parse(kubelet, KUBELET_CONFIG, KUBELET_KEY)?;
@@ -292,7 +292,7 @@ mod tests {
             &found.expect("it is published").object
         };
         assert_eq!(
-            read(object(KUBEADM_CONFIG), object(KUBELET_CONFIG)),
+            parse_config_maps(object(KUBEADM_CONFIG), object(KUBELET_CONFIG)),
             Ok(configuration())
         );
         let text = object(KUBEADM_CONFIG)["data"][CLUSTER_KEY]
@@ -307,7 +307,9 @@ mod tests {
                        networking:\n  dnsDomain: example.test\n  podSubnet: fd00::/48,10.1.0.0/16\n  serviceSubnet: 10.2.0.0/16\n";
         let kubelet =
             "clusterDNS:\n- 10.2.0.10\nclusterDomain: example.test\nkind: KubeletConfiguration\n";
-        let read = |cluster, kubelet| read(&map(CLUSTER_KEY, cluster), &map(KUBELET_KEY, kubelet));
+        let read = |cluster, kubelet| {
+            parse_config_maps(&map(CLUSTER_KEY, cluster), &map(KUBELET_KEY, kubelet))
+        };
         let s = read(cluster, kubelet).expect("valid");
         assert_eq!(s.pod_subnet.to_string(), "fd00::/48,10.1.0.0/16");
         assert_eq!(s.node_ports.as_deref(), Some("31000-32000"));
@@ -329,11 +331,15 @@ mod tests {
             .filter(|p| p.resource.plural.ends_with("bindings"))
         {
             let role = &b.object["roleRef"]["name"];
-            let own =
+            let is_role_in_namespace =
                 |p: &&BootstrapObject| p.namespace == b.namespace && p.object["rules"].is_array();
             let is_system = role.as_str().is_some_and(|r| r.starts_with("system:"));
             assert!(
-                is_system || all.iter().filter(own).any(|p| name(p) == *role),
+                is_system
+                    || all
+                        .iter()
+                        .filter(is_role_in_namespace)
+                        .any(|p| name(p) == *role),
                 "{role}"
             );
         }

@@ -20,7 +20,7 @@ pub mod rotation;
 
 use std::net::IpAddr;
 
-use kontiki_pki::{MACHINE_NAME, Profile};
+use kontiki_pki::{MACHINE_API_DNS_NAME, Profile};
 
 const NODES_GROUP: &str = "system:nodes";
 
@@ -40,9 +40,9 @@ impl NodeIdentity {
     }
 
     /// The serving certificate of the kubelet. On the node image (Kontiki's operating system) the machine's administration API uses it as
-    /// well, under the name `MACHINE_NAME`.
+    /// well, under the name `MACHINE_API_DNS_NAME`.
     pub fn serving_profile(&self) -> Profile {
-        let dns_names = &[self.name.clone(), MACHINE_NAME.to_owned()];
+        let dns_names = &[self.name.clone(), MACHINE_API_DNS_NAME.to_owned()];
         Profile {
             organization: Some(NODES_GROUP.to_owned()),
             ..Profile::server(&self.user(), dns_names, &[self.address])

@@ -58,7 +58,7 @@ pub async fn run(
     struct Version {
         git_version: String,
     }
-    let version = remote.raw(http::Method::GET, "/version", "", Bytes::new());
+    let version = remote.request_raw(http::Method::GET, "/version", "", Bytes::new());
     let config_map = |name| client.get::<Value>(known::configmaps(), kubeadm::NAMESPACE, name);
     // Concurrent requests: the round trip to a remote cluster can be long.
     let (version, cluster, kubelet) = tokio::join!(
@@ -69,25 +69,26 @@ pub async fn run(
     let version: Version =
         serde_json::from_slice(&version?.body).map_err(|e| CallError::Malformed(e.to_string()))?;
     check_version(own_version, &version.git_version)?;
-    let refused = |e: CallError| match e.refusal().map(ApiError::reason) {
+    let refused = |e: CallError| match e.api_error().map(ApiError::reason) {
         Some(Reason::Forbidden) => PreflightError::Forbidden,
         _ => PreflightError::Call(e),
     };
     let (cluster, kubelet) = (cluster.map_err(refused)?, kubelet.map_err(refused)?);
-    kubeadm::read(&cluster, &kubelet).map_err(|reason| PreflightError::Configuration { reason })
+    kubeadm::parse_config_maps(&cluster, &kubelet)
+        .map_err(|reason| PreflightError::Configuration { reason })
 }
 
-fn check_version(own: &str, cluster: &str) -> Result<(), PreflightError> {
+fn check_version(local_version: &str, cluster: &str) -> Result<(), PreflightError> {
     let is_supported = || {
         let ((own_major, own_minor), (major, minor)) =
-            (parse_version(own)?, parse_version(cluster)?);
+            (parse_version(local_version)?, parse_version(cluster)?);
         Some(own_major == major && own_minor <= minor && minor - own_minor <= OLDER_MINORS_MAX)
     };
     if is_supported() == Some(true) {
         return Ok(());
     }
     Err(PreflightError::Version {
-        own: own.to_owned(),
+        own: local_version.to_owned(),
         cluster: cluster.to_owned(),
     })
 }

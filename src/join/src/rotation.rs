@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kontiki_base::{Backoff, Clock, Tasks, chain};
+use kontiki_base::{Backoff, Clock, Tasks, error_chain};
 use kontiki_pki::rotation::{self, Validity};
 use kontiki_pki::{Identity, Profile, files};
 use kontiki_reconcile::Client;
@@ -66,7 +66,7 @@ pub fn start(
     if let Some(identity) = &current
         && let Err(e) = (certificate.install)(identity)
     {
-        tracing::warn!(path = %certificate.path.display(), error = chain(&*e), "a certificate is not usable, requesting a new one");
+        tracing::warn!(path = %certificate.path.display(), error = error_chain(&*e), "a certificate is not usable, requesting a new one");
         current = None;
     }
     let token = tasks.token().clone();
@@ -130,11 +130,11 @@ async fn rotate(
                 Err(e) => {
                     let validity = current
                         .as_ref()
-                        .and_then(|i| Validity::of(&i.cert_pem).ok());
+                        .and_then(|i| Validity::from_pem(&i.cert_pem).ok());
                     tracing::warn!(
                         purpose = ?certificate.purpose,
                         valid_until = validity.map(|v| v.not_after.to_string()),
-                        error = chain(&e),
+                        error = error_chain(&e),
                         "a certificate is not renewed yet, trying again"
                     );
                     backoff.next_delay()
@@ -153,9 +153,9 @@ async fn renew(
     let identity = certificate::request(client, purpose, profile, None).await?;
     (certificate.install)(&identity).map_err(|e| kontiki_pki::Error::Parse {
         what: "certificate",
-        why: chain(&*e),
+        why: error_chain(&*e),
     })?;
-    let not_after = Validity::of(&identity.cert_pem)?.not_after;
+    let not_after = Validity::from_pem(&identity.cert_pem)?.not_after;
     tracing::info!(purpose = ?certificate.purpose, valid_until = %not_after, "this node has a new certificate");
     Ok(identity)
 }
@@ -168,7 +168,7 @@ fn save(certificate: &RotatedCertificate, identity: &Identity) -> bool {
         Ok(()) => true,
         Err(e) => {
             tracing::warn!(
-                error = chain(&e),
+                error = error_chain(&e),
                 "a certificate is not saved yet, trying again"
             );
             false
@@ -198,9 +198,9 @@ mod tests {
         // A clock that was set back does not cause a renewal.
         assert_eq!(plan(Some(&identity), days(-300)), wait);
         let due = rotation::renew_at(&identity.cert_pem).expect("a time");
-        let short = due - SignedDuration::from_secs(7);
+        let just_before_due = due - SignedDuration::from_secs(7);
         assert_eq!(
-            plan(Some(&identity), short),
+            plan(Some(&identity), just_before_due),
             RotationStep::Wait(Duration::from_secs(7))
         );
     }

@@ -16,18 +16,18 @@ use kontiki_pki::{Identity, files};
 use kontiki_reconcile::{Api, Client};
 
 use crate::certificates::{node_identity, pki_dir};
-use crate::cluster::{MembershipRecord, Stage};
+use crate::cluster::{MembershipRecord, MembershipStage};
 use crate::config::Config;
-use crate::{encryption_check, worker};
+use crate::{wireguard_check, worker};
 
 /// The membership of a worker.
 pub(crate) struct JoinedWorker {
     /// The masters that the worker joined through.
-    masters: Vec<String>,
+    seed_masters: Vec<String>,
     /// The most recent list of masters that the cluster published.
-    known: Vec<String>,
+    published_masters: Vec<String>,
     /// The id of the cluster for API clients.
-    cluster: Option<String>,
+    cluster_id: Option<String>,
     /// The cluster's CA.
     pub(crate) ca_pem: String,
     /// The client certificate; `None` if it is missing, or was issued for another name.
@@ -40,12 +40,12 @@ pub(crate) fn ca_path(config: &Config) -> PathBuf {
 }
 
 /// The PEM file with the client certificate for the API server, and its key.
-pub(crate) fn client_path(config: &Config) -> PathBuf {
+pub(crate) fn client_certificate_path(config: &Config) -> PathBuf {
     pki_dir(config).join("kubelet-client.pem")
 }
 
 /// The PEM file with the serving certificate of the kubelet, and its key.
-fn server_path(config: &Config) -> PathBuf {
+fn serving_certificate_path(config: &Config) -> PathBuf {
     pki_dir(config).join("kubelet-server.pem")
 }
 
@@ -58,7 +58,7 @@ impl JoinedWorker {
         let Some(record) = MembershipRecord::read(&config.data_dir)? else {
             return Ok(None);
         };
-        let Stage::Worker {
+        let MembershipStage::Worker {
             node,
             masters,
             known,
@@ -81,13 +81,13 @@ impl JoinedWorker {
             )
         })?;
         let identity = rotation::load(
-            &client_path(config),
+            &client_certificate_path(config),
             &node_identity(config).client_profile(),
         )?;
         Ok(Some(JoinedWorker {
-            masters,
-            known,
-            cluster,
+            seed_masters: masters,
+            published_masters: known,
+            cluster_id: cluster,
             ca_pem,
             identity,
         }))
@@ -95,7 +95,7 @@ impl JoinedWorker {
 
     /// Whether the client certificate is valid.
     pub(crate) fn has_valid_certificate(&self) -> bool {
-        let validity = |i: &Identity| Validity::of(&i.cert_pem).ok();
+        let validity = |i: &Identity| Validity::from_pem(&i.cert_pem).ok();
         self.identity
             .as_ref()
             .and_then(validity)
@@ -114,12 +114,12 @@ impl JoinedWorker {
             );
         }
         Ok(RestClient::new(&RemoteConfig {
-            masters: self.masters.clone(),
-            known_masters: self.known.clone(),
+            masters: self.seed_masters.clone(),
+            known_masters: self.published_masters.clone(),
             ca_pem: self.ca_pem.clone(),
             identity: self.identity.clone(),
             token: None,
-            cluster: self.cluster.clone(),
+            cluster_id: self.cluster_id.clone(),
         })?)
     }
 }
@@ -134,8 +134,8 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     )?;
     let remote = joined.rest_client()?;
     let (own_config, client) = (config.clone(), remote.clone());
-    remote.follow_masters(tasks, move |masters| {
-        if let Err(e) = save_masters(&own_config, masters, client.cluster()) {
+    remote.watch_masters(tasks, move |masters| {
+        if let Err(e) = save_masters(&own_config, masters, client.cluster_id()) {
             tracing::warn!(
                 error = format!("{e:#}"),
                 "the list of masters is not saved for the next start"
@@ -152,7 +152,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     let worker = worker::start(config, &api, tls, metrics, tasks).await?;
     remote.maintain_tunnels(&api, worker.tunnel_destinations, tasks);
     if let Some(network) = config.pod_network {
-        encryption_check::start(&config.node_name, network.mode, &api, tasks);
+        wireguard_check::start(&config.node_name, network.mode, &api, tasks);
     }
     Ok(worker.kubelet)
 }
@@ -163,7 +163,7 @@ fn save_masters(config: &Config, masters: Vec<String>, id: Option<String>) -> Re
         return Ok(());
     };
     match &mut record.stage {
-        Stage::Worker { known, cluster, .. } if *known != masters || *cluster != id => {
+        MembershipStage::Worker { known, cluster, .. } if *known != masters || *cluster != id => {
             (*known, *cluster) = (masters, id);
         }
         _ => return Ok(()),
@@ -186,13 +186,13 @@ fn start_rotation(
         (
             Purpose::Client,
             node.client_profile(),
-            client_path(config),
+            client_certificate_path(config),
             install_client,
         ),
         (
             Purpose::Serving,
             node.serving_profile(),
-            server_path(config),
+            serving_certificate_path(config),
             install_server,
         ),
     ] {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 use kontiki_machine::Options;
 
-use crate::access::ClusterAccess;
+use crate::cluster_access::ClusterAccess;
 use crate::lab::LabCommand;
 use crate::machine::MachineCommand;
 use crate::version::VERSION;

@@ -37,7 +37,7 @@ pub(crate) fn objects(config: &Config, ca_pem: &str) -> Vec<BootstrapObject> {
         BootstrapObject {
             resource: known::secrets(),
             namespace: NAMESPACE,
-            object: token::secret(token, &spec, Timestamp::now()),
+            object: token::token_secret(token, &spec, Timestamp::now()),
             // A deleted token must not become valid again.
             mode: ApplyMode::CreateOnce,
         }
@@ -60,7 +60,7 @@ pub(crate) fn objects(config: &Config, ca_pem: &str) -> Vec<BootstrapObject> {
         let is_removed = config.removes_api_virtual_ip;
         is_removed.then(|| certificates::local_url(config))
     };
-    let url = certificates::virtual_url(config).or_else(own_url);
+    let url = certificates::virtual_ip_url(config).or_else(own_url);
     objects.extend(url.map(|url| cluster_info(&url, ca_pem)));
     objects
 }
@@ -85,7 +85,7 @@ fn local_storage_class() -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",
-        "metadata": {"name": local_volumes::CLASS, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
+        "metadata": {"name": local_volumes::CLASS_NAME, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
         "provisioner": local_volumes::PROVISIONER,
         "reclaimPolicy": "Delete",
         "volumeBindingMode": "WaitForFirstConsumer",

@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use kontiki_base::Tasks;
 use kontiki_client::{Config as RemoteConfig, RestClient};
 use kontiki_join::NodeIdentity;
-use kontiki_pki::ca::{FRONT_PROXY, SubjectAltNames};
+use kontiki_pki::ca::{FRONT_PROXY_COMMON_NAME, SubjectAltNames};
 use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_pki::{Identity, Pki, Profile, files, kubeconfig};
 
@@ -40,7 +40,7 @@ pub(crate) struct MasterCertificates {
     /// The serving certificate of this node's kubelet.
     pub(crate) kubelet_server: ReloadableCertificate,
     /// An API client with the identity of this node.
-    pub(crate) node: RestClient,
+    pub(crate) node_client: RestClient,
 }
 
 /// The directory of the cluster's keys and of this node's certificates.
@@ -50,7 +50,7 @@ pub(crate) fn pki_dir(config: &Config) -> PathBuf {
 
 /// The file with this master's copies of the keys that encrypt Secrets and snapshots.
 pub(crate) fn encryption_key_file(config: &Config) -> PathBuf {
-    pki_dir(config).join(kontiki_pki::encryption::FILE)
+    pki_dir(config).join(kontiki_pki::encryption::KEY_FILE_NAME)
 }
 
 /// The node's name and address for its certificates.
@@ -62,7 +62,7 @@ pub(crate) fn node_identity(config: &Config) -> NodeIdentity {
 }
 
 /// The URL of the virtual IP, if there is one.
-pub(crate) fn virtual_url(config: &Config) -> Option<String> {
+pub(crate) fn virtual_ip_url(config: &Config) -> Option<String> {
     let ip = config.api_virtual_ip?;
     Some(format!(
         "https://{}",
@@ -86,7 +86,7 @@ impl MasterCertificates {
     /// # Errors
     /// A file exists but is not usable; it is left unchanged.
     pub(crate) fn load_or_issue(config: &Config, pki: Pki) -> Result<MasterCertificates> {
-        let peer = pki.peer_identity(
+        let peer = pki.load_or_issue_peer_identity(
             "peer",
             &Profile::peer(&config.node_name, &[config.peer_address]),
         )?;
@@ -102,7 +102,7 @@ impl MasterCertificates {
             kubelet_client: ReloadableCertificate::default(),
             front_proxy: ReloadableCertificate::default(),
             kubelet_server: ReloadableCertificate::default(),
-            node,
+            node_client: node,
         };
         certificates.renew(config)?;
         Ok(certificates)
@@ -114,38 +114,38 @@ impl MasterCertificates {
         let names = apiserver_names(config);
         let profile = Profile::server("kube-apiserver", &names.dns_names, &names.addresses);
         self.apiserver
-            .replace(&pki.identity("apiserver", &profile)?)?;
+            .replace(&pki.load_or_issue_identity("apiserver", &profile)?)?;
         // The user has no group: RBAC grants it access to nodes only, and kubelets recognize it by name.
         let profile = Profile {
             common_name: "kube-apiserver-kubelet-client".into(),
             client: true,
             ..Profile::default()
         };
-        let client = pki.identity("apiserver-kubelet-client", &profile)?;
+        let client = pki.load_or_issue_identity("apiserver-kubelet-client", &profile)?;
         self.kubelet_client.replace(&client)?;
         // This user has no permissions of its own: extension servers accept the users that it names in request headers.
         let profile = Profile {
-            common_name: FRONT_PROXY.into(),
+            common_name: FRONT_PROXY_COMMON_NAME.into(),
             client: true,
             ..Profile::default()
         };
-        let front_proxy = pki.identity("front-proxy-client", &profile)?;
+        let front_proxy = pki.load_or_issue_identity("front-proxy-client", &profile)?;
         self.front_proxy.replace(&front_proxy)?;
         let own_node = node_identity(config);
-        let kubelet = pki.identity("kubelet", &own_node.serving_profile())?;
+        let kubelet = pki.load_or_issue_identity("kubelet", &own_node.serving_profile())?;
         self.kubelet_server.replace(&kubelet)?;
-        let node = pki.identity("node", &own_node.client_profile())?;
-        self.node.replace_identity(ca_pem, &node)?;
+        let node = pki.load_or_issue_identity("node", &own_node.client_profile())?;
+        self.node_client.replace_identity(ca_pem, &node)?;
 
         let user = "kubernetes-admin";
-        let admin = pki.identity("admin", &Profile::client(user, MASTERS_GROUP))?;
+        let admin = pki.load_or_issue_identity("admin", &Profile::client(user, MASTERS_GROUP))?;
         let write = |file: &str, url: &str| {
             let text = kubeconfig::with_identity("kontiki", url, ca_pem, user, &admin);
             let path = config.config_dir.join(file);
             let is_secret = true;
             files::write(&path, &text, is_secret).with_context(|| format!("cannot write {file}"))
         };
-        let (local, virtual_url) = (local_url(config), virtual_url(config));
+        let (local, virtual_url) = (local_url(config), virtual_ip_url(config));
         if virtual_url.is_some() {
             write(LOCAL_KUBECONFIG, &local)?;
         } else {

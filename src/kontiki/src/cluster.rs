@@ -14,7 +14,7 @@ use kontiki_raft::{Bootstrap, DirectoryOwner, Member, PeerConfig, RaftStore, Sto
 
 use crate::certificates::{self, MasterCertificates};
 use crate::config::Config;
-pub(crate) use membership::{MembershipRecord, Stage};
+pub(crate) use membership::{MembershipRecord, MembershipStage};
 pub(crate) use settings::ClusterSettings;
 
 /// The CA of the Raft peers. Only Kontiki creates this file, never the administrator.
@@ -29,11 +29,11 @@ pub(crate) fn store_path(config: &Config) -> PathBuf {
 #[derive(Debug)]
 pub(crate) struct DiskState {
     /// The cluster member that the store's directory belongs to.
-    pub(crate) store: Option<DirectoryOwner>,
+    pub(crate) store_owner: Option<DirectoryOwner>,
     /// The cluster's keys, if they are complete.
     pub(crate) pki: Option<Pki>,
     /// The file `cluster.json`, which records how far this node has joined its cluster.
-    pub(crate) record: Option<MembershipRecord>,
+    pub(crate) membership: Option<MembershipRecord>,
 }
 
 impl DiskState {
@@ -55,21 +55,21 @@ impl DiskState {
             other => other?,
         };
         Ok(DiskState {
-            store,
+            store_owner: store,
             pki,
-            record: MembershipRecord::read(&config.data_dir)?,
+            membership: MembershipRecord::read(&config.data_dir)?,
         })
     }
 
     /// The membership stage.
-    pub(crate) fn stage(&self) -> Option<&Stage> {
-        self.record.as_ref().map(|r| &r.stage)
+    pub(crate) fn stage(&self) -> Option<&MembershipStage> {
+        self.membership.as_ref().map(|r| &r.stage)
     }
 
     /// Whether this node is a master that has finished joining.
     pub(crate) fn is_member(&self) -> bool {
-        let is_joining = matches!(self.stage(), Some(Stage::Joining { .. }));
-        self.store.as_ref().is_some_and(|s| s.ready) && !is_joining
+        let is_joining = matches!(self.stage(), Some(MembershipStage::Joining { .. }));
+        self.store_owner.as_ref().is_some_and(|s| s.ready) && !is_joining
     }
 }
 
@@ -85,7 +85,7 @@ enum OpenMode {
 fn open_mode(
     store: Option<&DirectoryOwner>,
     has_keys: bool,
-    stage: Option<&Stage>,
+    stage: Option<&MembershipStage>,
     data_dir: &Path,
     pki_dir: &Path,
 ) -> Result<OpenMode> {
@@ -93,7 +93,7 @@ fn open_mode(
     let is_ready = store.is_some_and(|s| s.ready);
     match stage {
         // The store may exist already, without the cluster having added this member.
-        Some(Stage::Joining { cluster, seeds }) if has_keys => Ok(OpenMode::Join {
+        Some(MembershipStage::Joining { cluster, seeds }) if has_keys => Ok(OpenMode::Join {
             cluster: cluster.clone(),
             seeds: seeds.clone(),
         }),
@@ -103,17 +103,17 @@ fn open_mode(
              another master (ca.crt, ca.key, peer-ca.crt, peer-ca.key, sa.key). If they are gone, remove this member on \
              another master with `kontiki members remove`, empty both directories with `kontiki reset`, and join again"
         ),
-        Some(Stage::Joining { .. }) => bail!(
+        Some(MembershipStage::Joining { .. }) => bail!(
             "{data} belongs to a master that had begun to join and was not given the cluster's keys: join again with `kontiki join`"
         ),
-        Some(Stage::Member) => bail!(
+        Some(MembershipStage::Member) => bail!(
             "{data} belonged to a member of a cluster, and its store is gone. If other masters run, move the directory away and \
              join again with `kontiki join`; if this was the only one, restore a snapshot with `kontiki snapshot restore`"
         ),
-        Some(Stage::Worker { node, .. }) => bail!(
+        Some(MembershipStage::Worker { node, .. }) => bail!(
             "{data} belongs to worker {node} of a cluster: start it with `kontiki agent`, or remove it from the cluster with `kontiki leave` first"
         ),
-        Some(Stage::New) => Ok(OpenMode::NewCluster),
+        Some(MembershipStage::New) => Ok(OpenMode::NewCluster),
         None if has_keys && store.is_none() => bail!(
             "{pki} holds the keys of a cluster, but there is nothing in {data}. If this was its only master, restore a snapshot with \
              `kontiki snapshot restore`; if others run, join again with `kontiki join`; to begin a new cluster, move {pki} away"
@@ -136,19 +136,19 @@ pub(crate) async fn open(config: &Config, stop: &CancellationToken) -> Result<Op
     let disk = DiskState::read(config)?;
     let pki_dir = certificates::pki_dir(config);
     let mode = open_mode(
-        disk.store.as_ref(),
+        disk.store_owner.as_ref(),
         disk.pki.is_some(),
         disk.stage(),
         &config.data_dir,
         &pki_dir,
     )?;
     let settings = disk
-        .record
+        .membership
         .as_ref()
         .and_then(MembershipRecord::immutable_settings);
     config.check_new_ranges(settings.map(ClusterSettings::families))?;
     if mode == OpenMode::NewCluster {
-        let record = MembershipRecord::new(Stage::New, ClusterSettings::of(config));
+        let record = MembershipRecord::new(MembershipStage::New, ClusterSettings::of(config));
         record.write(&config.data_dir)?;
     }
     let pki = match disk.pki {
@@ -180,8 +180,8 @@ pub(crate) async fn open(config: &Config, stop: &CancellationToken) -> Result<Op
         opened = opening => opened.context("cannot open the store")?,
         () = stop.cancelled() => bail!("stopped before the store was open; the next start continues"),
     };
-    let member = MembershipRecord::new(Stage::Member, ClusterSettings::of(config));
-    if disk.record.as_ref() != Some(&member) {
+    let member = MembershipRecord::new(MembershipStage::Member, ClusterSettings::of(config));
+    if disk.membership.as_ref() != Some(&member) {
         member.write(&config.data_dir)?;
     }
     Ok(OpenedStore {
@@ -199,7 +199,7 @@ mod tests {
     fn mode(
         store_is_ready: Option<bool>,
         has_keys: bool,
-        stage: Option<&Stage>,
+        stage: Option<&MembershipStage>,
     ) -> Result<OpenMode, String> {
         let store = store_is_ready.map(|ready| DirectoryOwner {
             cluster: "c".into(),
@@ -214,15 +214,15 @@ mod tests {
     fn an_interrupted_first_start_is_continued() {
         for (store, has_keys, stage) in [
             (None, false, None),
-            (None, false, Some(&Stage::New)),
-            (None, true, Some(&Stage::New)),
-            (Some(false), true, Some(&Stage::New)),
+            (None, false, Some(&MembershipStage::New)),
+            (None, true, Some(&MembershipStage::New)),
+            (Some(false), true, Some(&MembershipStage::New)),
         ] {
             assert_eq!(mode(store, has_keys, stage), Ok(OpenMode::NewCluster));
         }
         for stage in [
-            Some(&Stage::New),
-            Some(&Stage::Member),
+            Some(&MembershipStage::New),
+            Some(&MembershipStage::Member),
             // A store that was restored from a snapshot has no record.
             None,
         ] {
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn an_interrupted_join_is_continued() {
-        let joining = Stage::Joining {
+        let joining = MembershipStage::Joining {
             cluster: "c".into(),
             seeds: vec!["192.0.2.1:2380".into()],
         };
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn incomplete_members_are_refused_with_the_remedy() {
-        let worker = Stage::Worker {
+        let worker = MembershipStage::Worker {
             node: "w1".into(),
             masters: vec![],
             known: vec![],
@@ -256,11 +256,21 @@ mod tests {
             (
                 Some(true),
                 false,
-                Some(&Stage::Member),
+                Some(&MembershipStage::Member),
                 "keys are not in /pki",
             ),
-            (None, true, Some(&Stage::Member), "its store is gone"),
-            (Some(false), true, Some(&Stage::Member), "its store is gone"),
+            (
+                None,
+                true,
+                Some(&MembershipStage::Member),
+                "its store is gone",
+            ),
+            (
+                Some(false),
+                true,
+                Some(&MembershipStage::Member),
+                "its store is gone",
+            ),
             (None, true, None, "there is nothing in /data"),
             (None, false, Some(&worker), "with `kontiki agent`"),
         ] {

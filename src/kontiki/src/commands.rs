@@ -11,11 +11,11 @@ use kontiki_client::Kubeconfig;
 use kontiki_gateway::proxy::TrustedProxies;
 use kontiki_gateway::proxy::process::ProcessOptions;
 
-use crate::access;
 use crate::args::{self, Args, Command};
 use crate::cluster::MembershipRecord;
+use crate::cluster_access;
 use crate::config::{self, Config, Options};
-use crate::down::{self, Keep};
+use crate::down::{self, KeptFiles};
 use crate::host_facts::HostFacts;
 use crate::lab::LabCommand;
 use crate::run_dir_lock::RunDirLock;
@@ -84,22 +84,23 @@ async fn dispatch(command: Command) -> Result<()> {
     }
     match command {
         Command::Up(node) => {
-            let (_, config) = member_config(node).await?;
+            let (_, config) = config_with_cluster_defaults(node).await?;
             lifecycle::run_up(&config, RunDirLock::acquire(&config)?).await
         }
         Command::Server(node) => {
-            let (_, config) = member_config(node).await?;
+            let (_, config) = config_with_cluster_defaults(node).await?;
             lifecycle::run_server(&config, RunDirLock::acquire(&config)?).await
         }
         Command::Join(mut join_args) => {
-            let (options, config) = member_config(std::mem::take(&mut join_args.node)).await?;
+            let (options, config) =
+                config_with_cluster_defaults(std::mem::take(&mut join_args.node)).await?;
             let target = join::JoinTarget::read(&join_args)?;
             let lock = RunDirLock::acquire(&config)?;
             if !join_args.server {
                 let config = join::worker::join(&target, options, config).await?;
                 return lifecycle::run_agent(&config, lock).await;
             }
-            let config = join::server::join(&target, options, config).await?;
+            let config = join::master::join(&target, options, config).await?;
             if join_args.worker {
                 lifecycle::run_up(&config, lock).await
             } else {
@@ -111,21 +112,21 @@ async fn dispatch(command: Command) -> Result<()> {
         Command::Secrets(s) => secrets(&s).await,
         Command::ServiceAccounts(s) => service_accounts(&s).await,
         Command::Recover(mut r) => {
-            let (_, config) = member_config(std::mem::take(&mut r.node)).await?;
+            let (_, config) = config_with_cluster_defaults(std::mem::take(&mut r.node)).await?;
             let _lock = RunDirLock::acquire(&config)?;
             recover::recover(&r, &config).await
         }
         Command::Token(t) => token(&t).await,
         Command::Agent(node) => {
-            let (_, config) = member_config(node).await?;
+            let (_, config) = config_with_cluster_defaults(node).await?;
             lifecycle::run_agent(&config, RunDirLock::acquire(&config)?).await
         }
         Command::Leave(mut l) => {
-            let (_, config) = member_config(std::mem::take(&mut l.node)).await?;
+            let (_, config) = config_with_cluster_defaults(std::mem::take(&mut l.node)).await?;
             leave::leave(&l, &config).await
         }
-        Command::Down(node) => down::down(&teardown_config(node).await?, Keep::State).await,
-        Command::Reset(node) => down::down(&teardown_config(node).await?, Keep::Nothing).await,
+        Command::Down(node) => down::down(&teardown_config(node).await?, KeptFiles::State).await,
+        Command::Reset(node) => down::down(&teardown_config(node).await?, KeptFiles::Nothing).await,
         Command::Status(s) => status(&s).await,
         Command::Get(g) => {
             kontiki_cli::raw::run(&g.access.connect()?, &g.raw, &mut crate::output::stdout()).await
@@ -161,13 +162,13 @@ async fn teardown_config(node: args::NodeArgs) -> Result<Config> {
     let record = MembershipRecord::read(&config::data_dir(&options))
         .ok()
         .flatten();
-    let cluster_config =
-        record.and_then(|r| Config::resolve(r.settings.add_to(options.clone()), &host).ok());
+    let cluster_config = record
+        .and_then(|r| Config::resolve(r.settings.apply_as_defaults(options.clone()), &host).ok());
     cluster_config.map_or_else(|| Config::resolve(options, &host), Ok)
 }
 
 /// Like [`node_config`], with the settings of this node's cluster as defaults. Also returns the explicit options.
-async fn member_config(node: args::NodeArgs) -> Result<(Options, Config)> {
+async fn config_with_cluster_defaults(node: args::NodeArgs) -> Result<(Options, Config)> {
     let options = read_options(node)?;
     let host = HostFacts::read(options.pod_bridge.as_deref()).await;
     let Some(record) = MembershipRecord::read(&config::data_dir(&options))? else {
@@ -175,10 +176,10 @@ async fn member_config(node: args::NodeArgs) -> Result<(Options, Config)> {
         return Ok((options, config));
     };
     let mut with_cluster = match record.immutable_settings() {
-        Some(settings) => settings.add_to(options.clone()),
+        Some(settings) => settings.apply_as_defaults(options.clone()),
         None => options.clone(),
     };
-    if let Some(name) = record.worker() {
+    if let Some(name) = record.worker_name() {
         // The hostname may have changed after the node has registered.
         with_cluster
             .node_name
@@ -191,7 +192,7 @@ async fn member_config(node: args::NodeArgs) -> Result<(Options, Config)> {
 
 /// Reads the configuration file, and starts logging.
 fn read_options(node: args::NodeArgs) -> Result<Options> {
-    let options = config::with_file(node.options, node.config.as_deref())?;
+    let options = config::merge_config_file(node.options, node.config.as_deref())?;
     let format = match options.log_format.as_deref() {
         None | Some("text") => logging::Format::Text,
         Some("json") => logging::Format::Json,
@@ -212,7 +213,7 @@ async fn status(args: &args::StatusArgs) -> Result<()> {
     let mut stdout = crate::output::stdout();
     let mut sink = std::io::sink();
     let out: &mut dyn Write = if args.quiet { &mut sink } else { &mut stdout };
-    kontiki_cli::status::wait(
+    kontiki_cli::status::wait_until_ready(
         || args.access.connect(),
         args.server_only,
         Duration::from_secs(args.wait),
@@ -237,7 +238,8 @@ async fn snapshots(command: args::SnapshotCommand) -> Result<()> {
     match command {
         args::SnapshotCommand::Save(mut save) => {
             let config_dir = save.node.options.config_dir.clone();
-            let kubeconfig = access::kubeconfig(save.kubeconfig.as_deref(), config_dir.as_deref());
+            let kubeconfig =
+                cluster_access::kubeconfig(save.kubeconfig.as_deref(), config_dir.as_deref());
             let config = node_config(std::mem::take(&mut save.node)).await?;
             snapshot::save(&save, &kubeconfig, &config).await
         }
@@ -247,7 +249,8 @@ async fn snapshots(command: args::SnapshotCommand) -> Result<()> {
             snapshot::verify(&read, &config).await
         }
         args::SnapshotCommand::Restore(mut restore) => {
-            let (options, config) = member_config(std::mem::take(&mut restore.read.node)).await?;
+            let (options, config) =
+                config_with_cluster_defaults(std::mem::take(&mut restore.read.node)).await?;
             let _lock = RunDirLock::acquire(&config)?;
             snapshot::restore::restore(&restore, &options, &config).await
         }
@@ -264,7 +267,7 @@ async fn secrets(s: &args::SecretsCommand) -> Result<()> {
             kontiki_cli::secrets::rotate_key(&r.access.connect()?, out).await
         }
         args::SecretsCommand::Discard(d) => {
-            kontiki_cli::secrets::discard(&d.access.connect()?, &d.secret, out).await
+            kontiki_cli::secrets::discard_undecryptable(&d.access.connect()?, &d.secret, out).await
         }
     }
 }
@@ -293,15 +296,15 @@ async fn token(command: &args::TokenCommand) -> Result<()> {
                 } else {
                     Role::Worker
                 },
-                ttl: token::ttl(&create.ttl).map_err(|e| anyhow::anyhow!("--ttl {e}"))?,
+                ttl: token::parse_ttl(&create.ttl).map_err(|e| anyhow::anyhow!("--ttl {e}"))?,
                 description: create.description.clone(),
             };
             let client = create.access.connect()?;
             if !create.print_join_command {
-                return token::create(&client, &spec, out).await;
+                return token::create_and_print(&client, &spec, out).await;
             }
             let kubeconfig = Kubeconfig::read(&create.access.path())?;
-            token::create_command(&client, &kubeconfig.ca_pem, &spec, out).await
+            token::create_and_print_join_command(&client, &kubeconfig.ca_pem, &spec, out).await
         }
         args::TokenCommand::List(l) => token::list(&l.access.connect()?, out).await,
         args::TokenCommand::Delete(d) => token::delete(&d.access.connect()?, &d.tokens, out).await,
@@ -320,7 +323,7 @@ async fn images(i: args::ImageCommand) -> Result<()> {
             let runtime = worker::containerd_config(&node_config(node).await?);
             let all = kontiki_containerd::images::list(&runtime).await?;
             let rows = all.into_iter().map(|i| [i.name, i.size]);
-            let text = kontiki_cli::table(["IMAGE", "SIZE"], rows);
+            let text = kontiki_cli::render_table(["IMAGE", "SIZE"], rows);
             crate::output::stdout().write_all(text.as_bytes())?;
         }
     }

@@ -41,9 +41,9 @@ pub(crate) struct PodNetworkConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GatewaySettings {
     /// The port of Ingresses for HTTP.
-    pub(crate) http: u16,
+    pub(crate) http_port: u16,
     /// The port of Ingresses for HTTPS.
-    pub(crate) https: u16,
+    pub(crate) https_port: u16,
     /// Whether each request is logged.
     pub(crate) has_access_log: bool,
 }
@@ -150,7 +150,7 @@ const LINK_NAME_BYTES_MAX: usize = 15;
 ///
 /// # Errors
 /// The file cannot be read, or has unknown or invalid fields.
-pub(crate) fn with_file(flags: Options, file: Option<&Path>) -> Result<Options> {
+pub(crate) fn merge_config_file(flags: Options, file: Option<&Path>) -> Result<Options> {
     let dir = flags
         .config_dir
         .clone()
@@ -161,8 +161,10 @@ pub(crate) fn with_file(flags: Options, file: Option<&Path>) -> Result<Options> 
         Err(e) if e.kind() == std::io::ErrorKind::NotFound && file.is_none() => return Ok(flags),
         Err(e) => return Err(e).with_context(|| format!("cannot read {}", path.display())),
     };
-    Ok(flags.or(Options::parse(&text)
-        .with_context(|| format!("{} is not a valid configuration", path.display()))?))
+    Ok(flags.with_fallback(
+        Options::parse(&text)
+            .with_context(|| format!("{} is not a valid configuration", path.display()))?,
+    ))
 }
 
 /// The data directory, which is needed before the other options are resolved.
@@ -190,7 +192,9 @@ impl Config {
         } = Addresses::resolve(&options, host)?;
         let (node_ip, services) = (node_ips.primary(), service_cidr.primary());
         // The default is the tenth address of the Service range, as in kubeadm.
-        let cluster_dns = options.cluster_dns.unwrap_or_else(|| ip::nth(services, 10));
+        let cluster_dns = options
+            .cluster_dns
+            .unwrap_or_else(|| ip::nth_address(services, 10));
         if !services.contains(&cluster_dns) {
             bail!("--cluster-dns {cluster_dns} is not in the Service range {services}");
         }
@@ -416,7 +420,7 @@ impl Config {
 
     /// The address of the Service `kubernetes`: the first of the Service range.
     pub(crate) fn api_service_ip(&self) -> IpAddr {
-        ip::nth(self.service_cidr.primary(), 1)
+        ip::nth_address(self.service_cidr.primary(), 1)
     }
 }
 
@@ -457,8 +461,8 @@ fn gateway(
     let mode = mode.unwrap_or("on");
     match mode {
         "on" | "log" => Ok(Some(GatewaySettings {
-            http,
-            https,
+            http_port: http,
+            https_port: https,
             has_access_log: mode == "log",
         })),
         "off" => Ok(None),
@@ -500,20 +504,23 @@ mod tests {
             "nodeLabels: [a=b, c/d=]\nregisterWithTaints: ['a=b:NoSchedule', 'c:NoExecute']",
         )
         .expect("valid");
-        let own = |t: &[&str]| t.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
+        let to_strings = |t: &[&str]| t.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
         assert_eq!(resolved.node_labels[1], ("c/d".to_owned(), String::new()));
         let (key, value, effect) = resolved.node_taints[1].clone();
-        assert_eq!([key, value, effect].to_vec(), own(&["c", "", "NoExecute"]));
+        assert_eq!(
+            [key, value, effect].to_vec(),
+            to_strings(&["c", "", "NoExecute"])
+        );
     }
 
     #[test]
     fn plugins_of_other_pod_networks_are_expected_in_opt_cni_bin() {
-        let own = resolve("podNetworkMode: host-gw").expect("valid");
-        let mode = own.pod_network.map(|n| n.mode);
+        let built_in = resolve("podNetworkMode: host-gw").expect("valid");
+        let mode = built_in.pod_network.map(|n| n.mode);
         assert_eq!(mode, Some(kontiki_network::NetworkMode::HostGw));
-        let foreign = resolve("cni: none").expect("valid");
-        assert_eq!(foreign.pod_network, None);
-        assert_eq!(foreign.cni_bin_dir, Path::new("/opt/cni/bin"));
+        let external = resolve("cni: none").expect("valid");
+        assert_eq!(external.pod_network, None);
+        assert_eq!(external.cni_bin_dir, Path::new("/opt/cni/bin"));
     }
 
     #[test]
@@ -621,11 +628,11 @@ mod tests {
             max_pods: Some(9),
             ..Options::default()
         };
-        let options = with_file(flags, Some(&file)).expect("valid");
+        let options = merge_config_file(flags, Some(&file)).expect("valid");
         assert_eq!(
             (options.max_pods, options.secure_port),
             (Some(9), Some(7443))
         );
-        assert!(with_file(Options::default(), Some(Path::new("/nowhere/c.yaml"))).is_err());
+        assert!(merge_config_file(Options::default(), Some(Path::new("/nowhere/c.yaml"))).is_err());
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kontiki_apiserver::masters::{self, Members};
-use kontiki_apiserver::{Leader, Running};
+use kontiki_apiserver::{Leader, RunningApiServer};
 use kontiki_base::{Clock, Metrics, SystemClock, Tasks};
 use kontiki_controllers::Controllers;
 use kontiki_gateway::GatewayControllers;
@@ -24,10 +24,10 @@ use crate::leader_leases;
 /// The control plane of a master.
 pub(crate) struct ControlPlane {
     /// The id of the store's cluster.
-    pub(crate) cluster: String,
+    pub(crate) cluster_id: String,
     /// The holder identity in Leases: name and id of this master.
-    pub(crate) holder: String,
-    pub(crate) apiserver: Arc<Running>,
+    pub(crate) holder_identity: String,
+    pub(crate) apiserver: Arc<RunningApiServer>,
     /// The informers that scheduler and controllers share.
     pub(crate) informers: SharedInformerFactory,
     /// The Raft members, for the endpoints of the Service `kubernetes`.
@@ -54,7 +54,7 @@ impl ControlPlane {
     pub(crate) fn start_informers(&self) -> Result<()> {
         masters::start_informers(&self.informers);
         if let Some(loops) = &self.loops {
-            leader_leases::register(&self.metrics);
+            leader_leases::register_status_metric(&self.metrics);
             Scheduler::start_informers(&self.informers);
             let api: &Arc<dyn Api> = &self.apiserver.in_process;
             Controllers::start_informers(&loops.controllers, &self.informers, api)
@@ -67,22 +67,27 @@ impl ControlPlane {
 impl LeaderCallbacks for ControlPlane {
     async fn started_leading(&self, term: u64, group: &Tasks) -> Result<()> {
         let leader = Leader {
-            cluster: self.cluster.clone(),
+            cluster: self.cluster_id.clone(),
             term,
-            holder: self.holder.clone(),
+            holder: self.holder_identity.clone(),
         };
-        let api = self.apiserver.lead(&leader).await?;
+        let api = self.apiserver.acquire_fence(&leader).await?;
         // The previous leader can no longer write, so after catching up the informers contain all of its writes.
-        self.informers.catch_up().await?;
-        masters::publish(&self.informers, &api, self.members.clone(), group);
+        self.informers.wait_for_latest_revision().await?;
+        masters::start_endpoint_reconciler(&self.informers, &api, self.members.clone(), group);
         if let Some(loops) = &self.loops {
             let (informers, metrics) = (&self.informers, &self.metrics);
             Scheduler::start(loops.scheduler.clone(), informers, &api, metrics, group);
             Controllers::start(&loops.controllers, informers, &api, metrics, group)?;
             let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-            leader_leases::hold(&self.holder, &api, &clock, metrics, group);
+            leader_leases::start_renewal(&self.holder_identity, &api, &clock, metrics, group);
             if let Some(ports) = loops.gateway {
-                GatewayControllers::start((ports.http, ports.https), &api, &clock, group)?;
+                GatewayControllers::start(
+                    (ports.http_port, ports.https_port),
+                    &api,
+                    &clock,
+                    group,
+                )?;
             } else {
                 GatewayControllers::start_cleanup(&api, group);
             }
@@ -92,7 +97,7 @@ impl LeaderCallbacks for ControlPlane {
         Ok(())
     }
 
-    fn report(&self, failure: Option<String>) {
+    fn report_start_failure(&self, failure: Option<String>) {
         self.apiserver.set_controllers_failure(failure);
     }
 

@@ -16,7 +16,7 @@ use crate::worker;
 
 /// Which files of a node are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Keep {
+pub(crate) enum KeptFiles {
     /// State, keys, images and logs: the node can be started again.
     State,
     /// No files are kept.
@@ -27,7 +27,7 @@ pub(crate) enum Keep {
 ///
 /// # Errors
 /// The process does not stop, or something cannot be removed; the message lists it.
-pub(crate) async fn down(config: &Config, keep: Keep) -> Result<()> {
+pub(crate) async fn down(config: &Config, keep: KeptFiles) -> Result<()> {
     remove(config, keep, RunDirLock::acquire_after_stop(config).await?).await
 }
 
@@ -36,7 +36,7 @@ pub(crate) async fn down(config: &Config, keep: Keep) -> Result<()> {
 ///
 /// # Errors
 /// Something cannot be removed; the message lists it.
-pub(crate) async fn remove(config: &Config, keep: Keep, _lock: RunDirLock) -> Result<()> {
+pub(crate) async fn remove(config: &Config, keep: KeptFiles, _lock: RunDirLock) -> Result<()> {
     let mut failures = remove_from_kernel(config, keep).await;
     failures.extend(unmount_all(
         &KernelMounts,
@@ -45,7 +45,7 @@ pub(crate) async fn remove(config: &Config, keep: Keep, _lock: RunDirLock) -> Re
         keep,
     ));
     let mut dirs = Vec::new();
-    if keep == Keep::Nothing {
+    if keep == KeptFiles::Nothing {
         dirs.extend([&config.data_dir, &config.config_dir, &config.pod_logs_dir]);
     }
     // The run directory is removed last, because it contains the lock: a new node can start as soon as the lock is gone.
@@ -63,17 +63,22 @@ pub(crate) async fn remove(config: &Config, keep: Keep, _lock: RunDirLock) -> Re
 
 /// Unmounts the volumes of pods and everything in the run directory. Other mounts in the data directory are disks of the administrator: they
 /// stay if the state does, or the next start would find an empty directory. Returns the failures.
-fn unmount_all(mounts: &dyn Mounts, data_dir: &Path, run_dir: &Path, keep: Keep) -> Vec<String> {
+fn unmount_all(
+    mounts: &dyn Mounts,
+    data_dir: &Path,
+    run_dir: &Path,
+    keep: KeptFiles,
+) -> Vec<String> {
     let mut dirs = kontiki_kubelet::teardown::volume_mount_dirs(&worker::kubelet_dir(data_dir));
     dirs.push(run_dir.to_owned());
-    if keep == Keep::Nothing {
+    if keep == KeptFiles::Nothing {
         dirs.push(data_dir.to_owned());
     }
     let mut failures = Vec::new();
     for dir in dirs {
-        for mount in mounts.mount_points_inside(&dir).unwrap_or_default() {
+        for mount in mounts.mount_points_strictly_below(&dir).unwrap_or_default() {
             if let Err(e) = mounts.unmount(&mount) {
-                failures.push(kontiki_base::chain(&e));
+                failures.push(kontiki_base::error_chain(&e));
             }
         }
     }
@@ -81,8 +86,8 @@ fn unmount_all(mounts: &dyn Mounts, data_dir: &Path, run_dir: &Path, keep: Keep)
 }
 
 /// Removes the gateway's process, pods, containerd, cgroups, rules and links. Returns the failures.
-async fn remove_from_kernel(config: &Config, keep: Keep) -> Vec<String> {
-    GatewayProxy::remove(&config.run_dir);
+async fn remove_from_kernel(config: &Config, keep: KeptFiles) -> Vec<String> {
+    GatewayProxy::kill_process(&config.run_dir);
     let runtime = worker::containerd_config(config);
     let mut failures = Vec::new();
     let mut check = |step: &str, result: Result<()>| {
@@ -90,7 +95,7 @@ async fn remove_from_kernel(config: &Config, keep: Keep) -> Vec<String> {
             failures.push(format!("{step}: {e:#}"));
         }
     };
-    if runtime.root.exists() || runtime.external {
+    if runtime.root_dir.exists() || runtime.is_externally_managed {
         // Only the container runtime can release the network of a pod, so it is started if it does not run.
         let supervision = Tasks::default();
         let stopped = match Containerd::start(runtime.clone(), &supervision).await {
@@ -103,7 +108,7 @@ async fn remove_from_kernel(config: &Config, keep: Keep) -> Vec<String> {
         supervision.stop().await;
         check("pods", stopped);
     }
-    kontiki_containerd::teardown::remove_all(&runtime, keep == Keep::State).await;
+    kontiki_containerd::teardown::remove_all(&runtime, keep == KeptFiles::State).await;
     let cgroups = KernelCgroups::default();
     let removed = kontiki_kubelet::teardown::remove_cgroups(&cgroups, &config.cgroup_root).await;
     check("the control groups of pods", removed.map_err(Into::into));
@@ -165,12 +170,12 @@ mod tests {
                 .tmpfs(&root.join(target), None, None)
                 .expect("mounted");
         }
-        let left_by = |keep| {
+        let remaining_mounts = |keep| {
             assert!(unmount_all(&mounts, &data_dir, &run_dir, keep).is_empty());
-            mounts.mount_points_under(&root).expect("listed")
+            mounts.mount_points_at_or_below(&root).expect("listed")
         };
-        assert_eq!(left_by(Keep::State), [data_dir.join("store")]);
-        assert!(left_by(Keep::Nothing).is_empty());
+        assert_eq!(remaining_mounts(KeptFiles::State), [data_dir.join("store")]);
+        assert!(remaining_mounts(KeptFiles::Nothing).is_empty());
     }
 
     #[test]

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Reason};
+use kontiki_apiserver::custom_endpoints::{EndpointRequest, EndpointResponse, Endpoints};
 use kontiki_apiserver::encryption::EncryptedStore;
-use kontiki_apiserver::endpoints::{EndpointRequest, EndpointResponse, Endpoints};
 use kontiki_apiserver::service_account_keys::ServiceAccountKeys;
 use kontiki_pki::ClusterKeys;
 use kontiki_raft::{ClusterError, MemberStatus, RaftStore, Role, StoreError};
@@ -64,7 +64,7 @@ pub(crate) struct KontikiEndpoints {
 
 #[async_trait]
 impl Endpoints for KontikiEndpoints {
-    async fn answer(&self, call: EndpointRequest) -> Result<EndpointResponse, ApiError> {
+    async fn handle(&self, call: EndpointRequest) -> Result<EndpointResponse, ApiError> {
         let parts: Vec<&str> = call.path.trim_end_matches('/').splitn(2, '/').collect();
         match (call.method.as_str(), parts.as_slice()) {
             ("POST", ["servers"]) => self.join(&call).await,
@@ -77,7 +77,7 @@ impl Endpoints for KontikiEndpoints {
             }
             ("DELETE", ["members", member]) => {
                 let members = self.members().await?;
-                let removed = find(&members, member)?;
+                let removed = find_member(&members, member)?;
                 self.membership
                     .remove(removed.id)
                     .await
@@ -186,12 +186,15 @@ impl KontikiEndpoints {
     }
 }
 
-fn hex(id: u64) -> String {
+fn format_member_id(id: u64) -> String {
     format!("{id:016x}")
 }
 
 /// The member with this name or id.
-fn find<'a>(members: &'a [MemberStatus], name_or_id: &str) -> Result<&'a MemberStatus, ApiError> {
+fn find_member<'a>(
+    members: &'a [MemberStatus],
+    name_or_id: &str,
+) -> Result<&'a MemberStatus, ApiError> {
     let named: Vec<_> = members
         .iter()
         .filter(|m| m.member.name == name_or_id)
@@ -200,13 +203,13 @@ fn find<'a>(members: &'a [MemberStatus], name_or_id: &str) -> Result<&'a MemberS
         [one] => Ok(one),
         [] => members
             .iter()
-            .find(|m| hex(m.id) == name_or_id)
+            .find(|m| format_member_id(m.id) == name_or_id)
             .ok_or_else(|| {
                 let member = name_or_id.to_owned();
                 api_error(&ClusterError::NotFound { member })
             }),
         several => {
-            let ids: Vec<String> = several.iter().map(|m| hex(m.id)).collect();
+            let ids: Vec<String> = several.iter().map(|m| format_member_id(m.id)).collect();
             let message = format!(
                 "there are {} members {name_or_id:?}; name one by its id: {}",
                 ids.len(),
@@ -219,7 +222,7 @@ fn find<'a>(members: &'a [MemberStatus], name_or_id: &str) -> Result<&'a MemberS
 
 fn to_json(member: &MemberStatus) -> Value {
     json!({
-        "id": hex(member.id),
+        "id": format_member_id(member.id),
         "name": member.member.name,
         "address": member.member.address,
         "role": match member.role {
@@ -253,12 +256,15 @@ mod tests {
     #[test]
     fn members_are_found_by_name_or_id() {
         let mut members = vec![member(1, true), member(2, true)];
-        assert_eq!(find(&members, "m2").expect("there").id, 2);
-        assert_eq!(find(&members, "0000000000000001").expect("there").id, 1);
-        let e = find(&members, "m3").expect_err("none");
+        assert_eq!(find_member(&members, "m2").expect("there").id, 2);
+        assert_eq!(
+            find_member(&members, "0000000000000001").expect("there").id,
+            1
+        );
+        let e = find_member(&members, "m3").expect_err("none");
         assert_eq!(e.reason(), Reason::NotFound);
         members[0].member.name = "m2".into();
-        let e = find(&members, "m2").expect_err("two");
+        let e = find_member(&members, "m2").expect_err("two");
         assert!(
             e.to_string().contains("0000000000000001, 0000000000000002"),
             "{e}"
@@ -311,11 +317,11 @@ mod tests {
                 groups: vec![],
                 body: body.to_string().into(),
             };
-            endpoints.answer(call).await.map(|a| match a.content {
-                kontiki_apiserver::endpoints::Content::Whole(b) => {
+            endpoints.handle(call).await.map(|a| match a.content {
+                kontiki_apiserver::custom_endpoints::Content::Full(b) => {
                     serde_json::from_slice::<Value>(&b).expect("JSON")
                 }
-                kontiki_apiserver::endpoints::Content::Stream(_) => panic!("no stream"),
+                kontiki_apiserver::custom_endpoints::Content::Stream(_) => panic!("no stream"),
             })
         };
         let list = call("GET", "members", Value::Null).await.expect("a list");
@@ -332,29 +338,32 @@ mod tests {
             (e.reason(), e.to_string().as_str()),
             (Reason::Conflict, "it would break the quorum")
         );
-        let gone = call("DELETE", "members/m2", Value::Null)
+        let removal = call("DELETE", "members/m2", Value::Null)
             .await
             .expect("removed");
         assert_eq!(
             (
-                &gone["removed"]["name"],
+                &removal["removed"]["name"],
                 membership.removed.lock().as_slice()
             ),
             (&json!("m2"), &[2][..])
         );
-        let given = call(
+        let join_response = call(
             "POST",
             "servers",
             serde_json::to_value(request(3)).expect("JSON"),
         )
         .await
         .expect("it may join");
-        let given: JoinResponse = serde_json::from_value(given).expect("an answer");
+        let join_response: JoinResponse = serde_json::from_value(join_response).expect("an answer");
         assert_eq!(
-            ClusterKeys::from_json(&given.keys.to_string()).expect("keys"),
+            ClusterKeys::from_json(&join_response.keys.to_string()).expect("keys"),
             endpoints.keys
         );
-        assert_eq!((given.cluster_id.as_str(), given.seeds.len()), ("c1", 2));
+        assert_eq!(
+            (join_response.cluster_id.as_str(), join_response.seeds.len()),
+            ("c1", 2)
+        );
         let e = call("POST", "servers", json!({}))
             .await
             .expect_err("no request");

@@ -17,7 +17,7 @@ const METRICS_ADDRESS: SocketAddr =
 /// Starts the gateway. If the gateway is turned off, removes what an earlier run has left instead.
 pub(crate) fn start(config: &Config, api: &Arc<dyn Api>, tasks: &Tasks) -> Result<()> {
     let Some(gateway) = config.gateway else {
-        GatewayProxy::remove(&config.run_dir);
+        GatewayProxy::kill_process(&config.run_dir);
         Gateway::remove_ports_annotation(&config.node_name, api, tasks);
         return Ok(());
     };
@@ -30,8 +30,8 @@ pub(crate) fn start(config: &Config, api: &Arc<dyn Api>, tasks: &Tasks) -> Resul
     let proxy = GatewayProxy::start(options, tasks);
     let options = GatewayOptions {
         node_name: config.node_name.clone(),
-        http_port: gateway.http,
-        https_port: gateway.https,
+        http_port: gateway.http_port,
+        https_port: gateway.https_port,
     };
     Gateway::start(&options, api, Arc::new(proxy), tasks).context("the gateway does not start")?;
     Ok(())

@@ -72,14 +72,14 @@ async fn run_worker() -> Result<()> {
     let console = Console::start(status, &tasks);
     if let Err(e) = kernel_modules::load().await {
         tracing::error!(
-            error = kontiki_base::chain(&e),
+            error = kontiki_base::error_chain(&e),
             "some hardware may not work"
         );
     }
     watchdog::feed(&tasks);
     let (api, mut actions) = MachineApi::new(console.clone());
     let action = tokio::select! {
-        () = power_button::pressed() => MachineAction::Shutdown,
+        () = power_button::wait_for_press() => MachineAction::Shutdown,
         action = actions.recv() => action.unwrap_or(MachineAction::Reboot),
         // Returns only if the node is not ready in time after an upgrade. The reboot then starts the previous version.
         () = bootloader::supervise_trial(&console) => MachineAction::Reboot,
@@ -142,7 +142,7 @@ async fn start(
     };
     api.set_config(&config, machine_tasks).await;
     console.update(|s| {
-        s.role = role(&config).into();
+        s.role = role_text(&config).into();
         s.health = "preparing the disk".into();
     });
     let disk = config.disks.state.as_ref().map(|p| p.to_string_lossy());
@@ -160,13 +160,13 @@ async fn start(
         api.start_action(MachineAction::Reboot);
         return std::future::pending().await;
     }
-    let launch = api.launch(&config);
+    let launch = api.launch_spec(&config);
     config_files::write(&launch, "/".as_ref())?;
 
     console.update(|s| s.health = "waiting for an address".into());
     let name = config.node.name.as_deref();
     let network = NetworkManager::start(&config.network, name, &links, tasks).await?;
-    let link_statuses = network.connected().await;
+    let link_statuses = network.wait_for_address().await;
     let name = hostname(&config, &link_statuses, network.first_mac());
     identity::set_hostname(&name).with_context(|| format!("cannot set the hostname to {name}"))?;
     console.update(|s| {
@@ -183,9 +183,9 @@ async fn start(
         s.health = "starting the node".into();
         s.error = None;
     });
-    run_program(launch, console, tasks);
+    spawn_node_process(launch, console, tasks);
     let mut changes = network.watch();
-    let health = health::follow(config.role, console);
+    let health = health::poll_readiness(config.role, console);
     tokio::pin!(health);
     loop {
         tokio::select! {
@@ -232,8 +232,9 @@ async fn find_config(links: &Arc<dyn Links>, tasks: &Tasks) -> Result<ResolvedCo
     // This network configuration is temporary, because the machine config can have another one.
     let temporary = tasks.child();
     let network = NetworkManager::start(&NetworkConfig::default(), None, links, &temporary).await?;
-    network.connected().await;
-    let candidate = tokio::task::spawn_blocking(|| service.fetch_config(connect)).await?;
+    network.wait_for_address().await;
+    let candidate =
+        tokio::task::spawn_blocking(|| service.fetch_config(connect_metadata_service)).await?;
     temporary.stop().await;
     let candidate: Option<ConfigCandidate> = candidate
         .with_context(|| format!("{} does not provide the machine config", service.cloud))?;
@@ -243,14 +244,14 @@ async fn find_config(links: &Arc<dyn Links>, tasks: &Tasks) -> Result<ResolvedCo
     )?)
 }
 
-fn connect() -> io::Result<TcpStream> {
+fn connect_metadata_service() -> io::Result<TcpStream> {
     let stream = TcpStream::connect_timeout(&metadata::ADDRESS, METADATA_TIMEOUT)?;
     stream.set_read_timeout(Some(METADATA_TIMEOUT))?;
     Ok(stream)
 }
 
 /// Runs the Kontiki node as a child process, and restarts it when it exits, until the task group stops.
-fn run_program(launch: LaunchSpec, console: &Console, tasks: &Tasks) {
+fn spawn_node_process(launch: LaunchSpec, console: &Console, tasks: &Tasks) {
     let (console, token) = (console.clone(), tasks.token().clone());
     tasks.spawn("program", async move {
         let command = || {
@@ -269,7 +270,7 @@ fn run_program(launch: LaunchSpec, console: &Console, tasks: &Tasks) {
     });
 }
 
-fn role(config: &MachineConfig) -> &'static str {
+fn role_text(config: &MachineConfig) -> &'static str {
     match config.role {
         Role::Master => "master",
         Role::Worker => "worker",

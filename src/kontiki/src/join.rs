@@ -1,7 +1,7 @@
-//! `kontiki join`: validates the command line, then [`server`] joins as a master (`--server` and `--role server` mean master), or
+//! `kontiki join`: validates the command line, then [`master`] joins as a master (`--server` and `--role server` mean master), or
 //! [`worker`] as a worker.
 
-pub(crate) mod server;
+pub(crate) mod master;
 mod waiting;
 pub(crate) mod worker;
 
@@ -66,7 +66,7 @@ impl JoinTarget {
         let trust = match &file {
             // The file contains the CA, so a pin is not necessary.
             Some(f) => Trust::Pins(vec![
-                kontiki_pki::ca::pin(&f.ca_pem)
+                kontiki_pki::ca::public_key_pin(&f.ca_pem)
                     .context("the CA of the discovery file is not usable")?,
             ]),
             None => trust(args, token.as_ref())?,
@@ -81,7 +81,7 @@ impl JoinTarget {
     }
 
     /// Gets the cluster's CA from a master, as PEM, and verifies it.
-    async fn discover(&self) -> Result<String, DiscoveryError> {
+    async fn discover_ca(&self) -> Result<String, DiscoveryError> {
         let ca_pem = discovery::cluster_ca(&self.masters, &self.trust).await?;
         if matches!(self.trust, Trust::Signature(_)) {
             tracing::warn!(
@@ -94,13 +94,13 @@ impl JoinTarget {
     /// Whether this CA has one of the pins. Without pins every CA matches.
     fn matches_ca(&self, ca_pem: &str) -> Result<bool> {
         Ok(match &self.trust {
-            Trust::Pins(pins) => pins.contains(&kontiki_pki::ca::pin(ca_pem)?),
+            Trust::Pins(pins) => pins.contains(&kontiki_pki::ca::public_key_pin(ca_pem)?),
             Trust::Signature(_) => true,
         })
     }
 
     /// The error message for a token that the cluster refuses. `role` is the `--role` option for the suggested command, or empty.
-    fn unknown_token(&self, role: &str) -> String {
+    fn unknown_token_message(&self, role: &str) -> String {
         let id = self.token.as_ref().map_or("", BootstrapToken::id);
         format!(
             "the cluster does not know token {id}: it is mistyped, or was deleted, or has expired; create a new one on a master \
@@ -146,7 +146,7 @@ fn master_url(text: &str) -> Result<String> {
 }
 
 /// Checks that a port is free, before the cluster adds this machine. `program` is the likely owner of the port.
-fn check_port(address: IpAddr, port: u16, program: &str) -> Result<()> {
+fn check_port_is_free(address: IpAddr, port: u16, program: &str) -> Result<()> {
     std::net::TcpListener::bind(SocketAddr::new(address, port))
         .map(drop)
         .with_context(|| format!("cannot listen on port {port}; {program} may already be running"))
@@ -163,7 +163,7 @@ async fn with_cluster_settings(
         cni_bin_dir: config.cni_bin_dir,
         ..HostFacts::read(Some(&config.pod_bridge)).await
     };
-    Config::resolve(settings.add_to(options), &host)
+    Config::resolve(settings.apply_as_defaults(options), &host)
 }
 
 #[cfg(test)]

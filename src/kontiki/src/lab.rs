@@ -199,17 +199,19 @@ pub(crate) async fn run(command: LabCommand) -> Result<()> {
         LabCommand::Status(s) => status(&s),
         LabCommand::Kill(n) => Ok(Lab::open(&n.dir.dir)?.kill(&n.nodes)?),
         LabCommand::Start(n) => {
-            let lab = lab(&n)?;
+            let lab = open_lab(&n)?;
             lab.start(&n.node)?;
             Ok(lab.wait_ready(Some(&n.node), READY_TIMEOUT)?)
         }
-        LabCommand::Restart(n) => Ok(lab(&n)?.restart(&n.node)?),
-        LabCommand::Wipe(n) => Ok(lab(&n)?.wipe(&n.node)?),
-        LabCommand::Pause(n) => Ok(lab(&n)?.pause(&n.node)?),
-        LabCommand::Resume(n) => Ok(lab(&n)?.resume(&n.node)?),
-        LabCommand::Cut(c) => Ok(lab(&c.node)?.cut(&c.node.node, &c.from, c.direction)?),
-        LabCommand::SlowDisk(s) => Ok(lab(&s.node)?.slow_disk(&s.node.node, s.latency)?),
-        LabCommand::FillDisk(n) => Ok(lab(&n)?.fill_disk(&n.node)?),
+        LabCommand::Restart(n) => Ok(open_lab(&n)?.restart(&n.node)?),
+        LabCommand::Wipe(n) => Ok(open_lab(&n)?.wipe(&n.node)?),
+        LabCommand::Pause(n) => Ok(open_lab(&n)?.pause(&n.node)?),
+        LabCommand::Resume(n) => Ok(open_lab(&n)?.resume(&n.node)?),
+        LabCommand::Cut(c) => {
+            Ok(open_lab(&c.node)?.partition(&c.node.node, &c.from, c.direction)?)
+        }
+        LabCommand::SlowDisk(s) => Ok(open_lab(&s.node)?.slow_disk(&s.node.node, s.latency)?),
+        LabCommand::FillDisk(n) => Ok(open_lab(&n)?.fill_disk(&n.node)?),
         LabCommand::Heal(h) => {
             let lab = Lab::open(&h.dir.dir)?;
             lab.heal(h.node.as_deref())?;
@@ -226,7 +228,7 @@ pub(crate) async fn run(command: LabCommand) -> Result<()> {
     }
 }
 
-fn lab(args: &NodeArgs) -> Result<Lab> {
+fn open_lab(args: &NodeArgs) -> Result<Lab> {
     Ok(Lab::open(&args.dir.dir)?)
 }
 
@@ -320,7 +322,7 @@ fn role(node: &LabNodeStatus) -> String {
 }
 
 fn exec(args: &ExecArgs) -> Result<()> {
-    let pid = lab(&args.node)?.host_pid(&args.node.node)?.to_string();
+    let pid = open_lab(&args.node)?.host_pid(&args.node.node)?.to_string();
     let shell = ["/bin/sh".to_owned()];
     let command = if args.command.is_empty() {
         &shell[..]

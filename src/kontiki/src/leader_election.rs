@@ -17,7 +17,7 @@ pub(crate) trait LeaderCallbacks: Send + Sync + 'static {
     fn started_leading(&self, term: u64, group: &Tasks) -> impl Future<Output = Result<()>> + Send;
 
     /// Reports why the tasks do not start; `None` if they run, or if this master does not lead.
-    fn report(&self, failure: Option<String>);
+    fn report_start_failure(&self, failure: Option<String>);
 
     /// Called after the leader's tasks have stopped.
     fn stopped_leading(&self);
@@ -31,13 +31,13 @@ pub(crate) fn run(
 ) {
     let group = tasks.clone();
     tasks.spawn("leader-election", async move {
-        if let Err(e) = follow(leadership, &callbacks, &group).await {
+        if let Err(e) = follow_leadership(leadership, &callbacks, &group).await {
             tracing::error!(error = format!("{e:#}"), "a task of the leader has failed");
         }
     });
 }
 
-async fn follow(
+async fn follow_leadership(
     mut leadership: watch::Receiver<Leadership>,
     callbacks: &impl LeaderCallbacks,
     tasks: &Tasks,
@@ -47,7 +47,7 @@ async fn follow(
         let elected = tokio::select! {
             biased;
             () = tasks.token().cancelled() => return Ok(()),
-            l = leadership.wait_for(|l| l.leads) => l.map(|l| l.term),
+            l = leadership.wait_for(|l| l.is_leader) => l.map(|l| l.term),
         };
         // The store has been closed, and the process is about to stop.
         let Ok(term) = elected else {
@@ -58,7 +58,7 @@ async fn follow(
         let mut changes = leadership.clone();
         let lost = async {
             let is_closed = changes
-                .wait_for(|l| !l.leads || l.term != term)
+                .wait_for(|l| !l.is_leader || l.term != term)
                 .await
                 .is_err();
             if is_closed {
@@ -74,19 +74,19 @@ async fn follow(
                     error,
                     "scheduler and controllers do not start, trying again"
                 );
-                callbacks.report(Some(error));
+                callbacks.report_start_failure(Some(error));
                 tokio::time::sleep(backoff.next_delay()).await;
                 return;
             }
             backoff.reset();
-            callbacks.report(None);
+            callbacks.report_start_failure(None);
             tracing::info!(term, took = ?elected_at.elapsed(), "this master leads");
             group.token().cancelled().await;
         };
         tokio::select! {
             () = lost => {
                 tracing::info!(term, "this master is no longer the leader");
-                callbacks.report(None);
+                callbacks.report_start_failure(None);
             }
             () = leading => {}
             // A start may be waiting for caches that stopped with the task group.
@@ -94,7 +94,7 @@ async fn follow(
         }
         group.stop().await;
         callbacks.stopped_leading();
-        if let Some(reason) = group.failed() {
+        if let Some(reason) = group.failure() {
             return Err(anyhow!("{reason}"));
         }
     }
@@ -114,23 +114,23 @@ mod tests {
     struct Counter {
         running: Arc<AtomicUsize>,
         runs: Arc<AtomicUsize>,
-        held: Arc<()>,
+        reference_count: Arc<()>,
     }
 
     impl LeaderCallbacks for Counter {
         async fn started_leading(&self, _term: u64, group: &Tasks) -> Result<()> {
             assert_eq!(self.running.load(Ordering::SeqCst), 0, "one at a time");
-            let (me, token) = (self.clone(), group.token().clone());
+            let (counter, token) = (self.clone(), group.token().clone());
             group.spawn("counter", async move {
-                me.running.fetch_add(1, Ordering::SeqCst);
-                me.runs.fetch_add(1, Ordering::SeqCst);
+                counter.running.fetch_add(1, Ordering::SeqCst);
+                counter.runs.fetch_add(1, Ordering::SeqCst);
                 token.cancelled().await;
-                me.running.fetch_sub(1, Ordering::SeqCst);
+                counter.running.fetch_sub(1, Ordering::SeqCst);
             });
             Ok(())
         }
 
-        fn report(&self, failure: Option<String>) {
+        fn report_start_failure(&self, failure: Option<String>) {
             assert_eq!(failure, None);
         }
 
@@ -141,11 +141,11 @@ mod tests {
         Leadership {
             term,
             leader: leads.then_some(1),
-            leads,
+            is_leader: leads,
         }
     }
 
-    async fn until(what: &str, mut done: impl FnMut() -> bool) {
+    async fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
         let waited = tokio::time::timeout(Duration::from_secs(10), async {
             while !done() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -162,21 +162,21 @@ mod tests {
         for term in 1..=20 {
             sender.send_replace(leadership(term, true));
             let runs = usize::try_from(term).expect("small");
-            until("it runs", || {
+            wait_until("it runs", || {
                 callbacks.runs.load(Ordering::SeqCst) == runs
                     && callbacks.running.load(Ordering::SeqCst) == 1
             })
             .await;
             sender.send_replace(leadership(term, false));
-            until("it stops", || callbacks.running.load(Ordering::SeqCst) == 0).await;
+            wait_until("it stops", || callbacks.running.load(Ordering::SeqCst) == 0).await;
         }
         // Only the test and the election task still hold references; the leader's tasks have dropped theirs.
-        until("the tasks are dropped", || {
-            Arc::strong_count(&callbacks.held) == 2
+        wait_until("the tasks are dropped", || {
+            Arc::strong_count(&callbacks.reference_count) == 2
         })
         .await;
         tasks.stop().await;
-        assert_eq!(tasks.failed(), None);
+        assert_eq!(tasks.failure(), None);
     }
 
     #[tokio::test]
@@ -184,10 +184,10 @@ mod tests {
         let (tasks, callbacks) = (Tasks::default(), Counter::default());
         let sender = watch::Sender::new(leadership(1, true));
         run(sender.subscribe(), callbacks.clone(), &tasks);
-        until("it runs", || callbacks.runs.load(Ordering::SeqCst) == 1).await;
+        wait_until("it runs", || callbacks.runs.load(Ordering::SeqCst) == 1).await;
         // Another master led in term 2.
         sender.send_replace(leadership(3, true));
-        until("it runs again", || {
+        wait_until("it runs again", || {
             callbacks.runs.load(Ordering::SeqCst) == 2
                 && callbacks.running.load(Ordering::SeqCst) == 1
         })
@@ -204,7 +204,7 @@ mod tests {
             Ok(())
         }
 
-        fn report(&self, _: Option<String>) {}
+        fn report_start_failure(&self, _: Option<String>) {}
 
         fn stopped_leading(&self) {}
     }
@@ -215,7 +215,7 @@ mod tests {
         let sender = watch::Sender::new(leadership(1, true));
         run(sender.subscribe(), Panics, &tasks);
         tasks.token().cancelled().await;
-        assert!(tasks.failed().is_some());
+        assert!(tasks.failure().is_some());
         tasks.stop().await;
     }
 
@@ -228,7 +228,7 @@ mod tests {
             std::future::pending().await
         }
 
-        fn report(&self, _: Option<String>) {}
+        fn report_start_failure(&self, _: Option<String>) {}
 
         fn stopped_leading(&self) {}
     }
@@ -239,7 +239,7 @@ mod tests {
             let (tasks, starts) = (Tasks::default(), Arc::new(AtomicUsize::new(0)));
             let sender = watch::Sender::new(leadership(1, true));
             run(sender.subscribe(), Hangs(starts.clone()), &tasks);
-            until("it starts", || starts.load(Ordering::SeqCst) == 1).await;
+            wait_until("it starts", || starts.load(Ordering::SeqCst) == 1).await;
             let stopped = tokio::time::Instant::now();
             tasks.stop().await;
             assert!(stopped.elapsed() < Duration::from_secs(1));
@@ -261,7 +261,7 @@ mod tests {
             Ok(())
         }
 
-        fn report(&self, failure: Option<String>) {
+        fn report_start_failure(&self, failure: Option<String>) {
             self.reported.lock().push(failure);
         }
 
@@ -274,11 +274,11 @@ mod tests {
         let sender = watch::Sender::new(leadership(1, true));
         run(sender.subscribe(), callbacks.clone(), &tasks);
         let has_reports = |n: usize| callbacks.reported.lock().len() == n;
-        until("it runs", || has_reports(3)).await;
+        wait_until("it runs", || has_reports(3)).await;
         let failed = |n: u32| Some(format!("try {n}"));
         assert_eq!(*callbacks.reported.lock(), [failed(0), failed(1), None]);
         sender.send_replace(leadership(2, false));
-        until("the leadership is lost", || has_reports(4)).await;
+        wait_until("the leadership is lost", || has_reports(4)).await;
         tasks.stop().await;
     }
 }

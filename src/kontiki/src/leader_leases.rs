@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
-use kontiki_base::{Clock, Metrics, Tasks, chain};
+use kontiki_base::{Clock, Metrics, Tasks, error_chain};
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 type StatusMetric = Family<[(&'static str, &'static str); 1], Gauge>;
 
 /// Registers upstream's metric `leader_election_master_status` with 0 for each Lease.
-pub(crate) fn register(metrics: &Metrics) -> StatusMetric {
+pub(crate) fn register_status_metric(metrics: &Metrics) -> StatusMetric {
     let status: StatusMetric = metrics.register(
         "leader_election_master_status",
         "Whether this master holds the Lease.",
@@ -37,14 +37,14 @@ pub(crate) fn register(metrics: &Metrics) -> StatusMetric {
 }
 
 /// Holds the Leases until the task group stops.
-pub(crate) fn hold(
+pub(crate) fn start_renewal(
     holder: &str,
     api: &Arc<dyn Api>,
     clock: &Arc<dyn Clock>,
     metrics: &Metrics,
     tasks: &Tasks,
 ) {
-    let status = register(metrics);
+    let status = register_status_metric(metrics);
     for name in NAMES {
         let is_held = status.get_or_create_owned(&[("name", name)]);
         is_held.set(1);
@@ -59,7 +59,7 @@ pub(crate) fn hold(
                         Err(e) => {
                             tracing::debug!(
                                 lease = name,
-                                error = chain(&e),
+                                error = error_chain(&e),
                                 "the Lease is not renewed, trying again"
                             );
                             RETRY_INTERVAL

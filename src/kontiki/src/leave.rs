@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_join::drain::{self, DrainOptions};
 use kontiki_reconcile::Client;
 
@@ -12,7 +12,7 @@ use crate::agent::JoinedWorker;
 use crate::args;
 use crate::cluster::DiskState;
 use crate::config::Config;
-use crate::down::{self, Keep};
+use crate::down::{self, KeptFiles};
 use crate::run_dir_lock::RunDirLock;
 
 /// Drains the node, stops the worker, deletes the Node and resets the machine.
@@ -45,12 +45,12 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &Config) -> Result<()>
     let lock = RunDirLock::acquire_after_stop(config).await?;
     if let Err(e) = drain::delete_node(&client, &config.node_name).await {
         tracing::warn!(
-            error = chain(&e),
+            error = error_chain(&e),
             "the Node is still there: delete it with `kubectl delete node {}`",
             config.node_name
         );
     }
-    down::remove(config, Keep::Nothing, lock).await
+    down::remove(config, KeptFiles::Nothing, lock).await
 }
 
 /// Parses `--timeout`.
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_invalid_timeout_is_explained_without_tokens() {
+    fn the_error_for_an_invalid_timeout_names_the_flag() {
         assert_eq!(drain_timeout("2m").ok(), Some(Duration::from_secs(120)));
         let error = drain_timeout("soon").expect_err("invalid").to_string();
         assert!(

@@ -40,9 +40,9 @@ pub(crate) async fn run_up(config: &Config, _lock: RunDirLock) -> Result<()> {
     )?;
     running.kubelet.set(worker.kubelet).ok();
     // Other masters may not have a route to this node and its pods, so the node opens reverse tunnels to them.
-    let masters = &master.certificates.node;
-    masters.maintain_tunnels(&master.api, worker.tunnel_destinations, &tasks);
-    wait(&tasks, Some(master)).await
+    let node_client = &master.certificates.node_client;
+    node_client.maintain_tunnels(&master.api, worker.tunnel_destinations, &tasks);
+    wait_and_shut_down(&tasks, Some(master)).await
 }
 
 /// Runs a master. `_lock` is held until the process exits.
@@ -51,7 +51,7 @@ pub(crate) async fn run_server(config: &Config, _lock: RunDirLock) -> Result<()>
     let (tasks, running) = tasks_until_signal(config);
     let master = cancel_on_error(&tasks, master::start(config, &metrics(), &tasks).await)?;
     running.master.set(master.shutdown.clone()).ok();
-    wait(&tasks, Some(master)).await
+    wait_and_shut_down(&tasks, Some(master)).await
 }
 
 /// Runs a worker. `_lock` is held until the process exits.
@@ -61,7 +61,7 @@ pub(crate) async fn run_agent(config: &Config, _lock: RunDirLock) -> Result<()> 
     let (tasks, running) = tasks_until_signal(config);
     let kubelet = cancel_on_error(&tasks, agent::start(config, &metrics(), &tasks).await)?;
     running.kubelet.set(kubelet).ok();
-    wait(&tasks, None).await
+    wait_and_shut_down(&tasks, None).await
 }
 
 /// Cancels the tasks if a component has not started. Otherwise the exit of the process would count as a failure of one of them, and
@@ -125,14 +125,14 @@ fn tasks_until_signal(config: &Config) -> (Tasks, RunningComponents) {
 }
 
 /// Waits until the task group is cancelled, and closes the store last.
-async fn wait(tasks: &Tasks, master: Option<Master>) -> Result<()> {
+async fn wait_and_shut_down(tasks: &Tasks, master: Option<Master>) -> Result<()> {
     tasks.token().cancelled().await;
-    if let (Some(master), Some(_)) = (&master, tasks.failed()) {
+    if let (Some(master), Some(_)) = (&master, tasks.failure()) {
         // After a task failure, the signal handler has not run the graceful shutdown.
         master.shutdown.run().await;
     }
     tasks.stop().await;
-    let failure = tasks.failed();
+    let failure = tasks.failure();
     if let Some(master) = master {
         let closing = master.store.shutdown();
         if failure.is_none() {
@@ -166,6 +166,6 @@ mod tests {
             let started: Result<()> = Err(anyhow::anyhow!("no WireGuard"));
             assert!(cancel_on_error(&tasks, started).is_err());
         });
-        assert_eq!(tasks.failed(), None);
+        assert_eq!(tasks.failure(), None);
     }
 }

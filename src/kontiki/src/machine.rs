@@ -27,9 +27,9 @@ pub(crate) enum MachineCommand {
     /// Creates the machine configs of a new cluster, with common secrets: all machines can boot at the same time
     Init(init::MachineInit),
     /// Creates the cluster on one of its masters; the other machines wait for it
-    Bootstrap(bootstrap::Bootstrap),
+    Bootstrap(bootstrap::BootstrapArgs),
     /// Creates new tokens for the machines that terraform adds or replaces
-    Renew(renew::Renew),
+    Renew(renew::RenewArgs),
     /// Validates machine configs, and prints all errors
     Validate(MachineValidate),
     /// Prints the differences between two machine configs, and how they take effect
@@ -68,22 +68,24 @@ pub(crate) async fn run(command: &MachineCommand) -> Result<()> {
         MachineCommand::Bootstrap(b) => return bootstrap::run(b, &mut out).await,
         MachineCommand::Renew(r) => return renew::run(r, &mut out).await,
         MachineCommand::Validate(v) => validate(&v.files)?,
-        MachineCommand::Diff(d) => compare(&read(&d.old)?, &read(&d.new)?)?,
+        MachineCommand::Diff(d) => {
+            describe_changes(&read_machine_config(&d.old)?, &read_machine_config(&d.new)?)?
+        }
         MachineCommand::Remote(r) => return remote::run(r, &mut out).await,
     };
     Ok(std::io::Write::write_all(&mut out, text.as_bytes())?)
 }
 
-fn read(path: &Path) -> Result<MachineConfig> {
+fn read_machine_config(path: &Path) -> Result<MachineConfig> {
     let text =
         std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    check(&text).with_context(|| format!("{} is not valid", path.display()))
+    parse_and_validate(&text).with_context(|| format!("{} is not valid", path.display()))
 }
 
 fn validate(paths: &[PathBuf]) -> Result<String> {
     let (mut out, mut errors) = (String::new(), Vec::new());
     for path in paths {
-        match read(path) {
+        match read_machine_config(path) {
             Ok(_) => writeln!(out, "{}: valid", path.display())?,
             Err(e) => errors.push(format!("{e:#}")),
         }
@@ -95,15 +97,16 @@ fn validate(paths: &[PathBuf]) -> Result<String> {
 }
 
 /// Parses a machine config, and also validates its certificates and node options, which `kontiki_machine` cannot check.
-pub(crate) fn check(text: &str) -> Result<MachineConfig> {
+pub(crate) fn parse_and_validate(text: &str) -> Result<MachineConfig> {
     let config = kontiki_machine::parse(text)?;
     if let Some(api) = &config.api {
-        ReloadableCertificate::new(&identity(api)).context("api")?;
+        ReloadableCertificate::new(&api_identity(api)).context("api")?;
     }
     if let Some(pair) = config.cluster.init.as_ref().and_then(|i| i.ca.as_ref()) {
         check_ca(pair, config.cluster.ca_pin.as_deref())?;
     }
-    Config::resolve(config.program_options(), &host_facts(&config)).context("options")?;
+    Config::resolve(config.program_options(), &placeholder_host_facts(&config))
+        .context("options")?;
     Ok(config)
 }
 
@@ -113,7 +116,7 @@ pub(crate) fn check(text: &str) -> Result<MachineConfig> {
 /// The key pair is not usable, or has another pin.
 pub(crate) fn check_ca(pair: &KeyPair, pin: Option<&str>) -> Result<()> {
     let ca = Ca::from_pem(&pair.certificate, pair.key.expose()).context("cluster.init.ca")?;
-    let actual = ca.pin()?;
+    let actual = ca.public_key_pin()?;
     if let Some(wanted) = pin.filter(|w| w.to_lowercase() != actual) {
         bail!("cluster.caPin: {wanted} is not the pin of `cluster.init.ca`, which is {actual}");
     }
@@ -121,7 +124,7 @@ pub(crate) fn check_ca(pair: &KeyPair, pin: Option<&str>) -> Result<()> {
 }
 
 /// The serving certificate of the machine API.
-pub(crate) fn identity(api: &ApiConfig) -> Identity {
+pub(crate) fn api_identity(api: &ApiConfig) -> Identity {
     Identity {
         cert_pem: api.certificate.clone(),
         key_pem: api.key.expose().to_owned(),
@@ -129,7 +132,7 @@ pub(crate) fn identity(api: &ApiConfig) -> Identity {
 }
 
 /// The machine may not exist yet, so placeholders stand in for a name or address that its config does not set.
-fn host_facts(config: &MachineConfig) -> HostFacts {
+fn placeholder_host_facts(config: &MachineConfig) -> HostFacts {
     let addresses = config.network.links.iter().flat_map(|l| &l.addresses);
     let placeholders = [
         IpAddr::from([192, 0, 2, 1]),
@@ -148,7 +151,7 @@ fn host_facts(config: &MachineConfig) -> HostFacts {
 }
 
 /// Lists the differences, and how all of them take effect.
-pub(crate) fn compare(old: &MachineConfig, new: &MachineConfig) -> Result<String> {
+pub(crate) fn describe_changes(old: &MachineConfig, new: &MachineConfig) -> Result<String> {
     let changes = diff::changes(old, new);
     let mut out = String::new();
     for change in &changes {
@@ -174,12 +177,12 @@ mod tests {
     #[test]
     fn certificates_and_options_are_validated_too() {
         let dir = tempfile::tempdir().expect("a directory");
-        init::tests::initialise(dir.path(), false).expect("written");
+        init::tests::run_machine_init(dir.path(), false).expect("written");
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect(name);
         // Earlier versions wrote machine configs with both CA and pin.
         let pin = read("master.yaml");
         let pin = pin.lines().find(|l| l.contains("caPin: ")).expect("a pin");
-        let text = read(init::BOOTSTRAP).replace("cluster:\n", &format!("cluster:\n{pin}\n"));
+        let text = read(init::BOOTSTRAP_FILE).replace("cluster:\n", &format!("cluster:\n{pin}\n"));
         let pin = text.split_once("sha256:").expect("a pin").1;
         let other = text.replace(&pin[..64], &"0".repeat(64));
         let ranges = format!("{text}options: {{clusterCidr: 10.96.0.0/16}}\n");
@@ -203,13 +206,14 @@ mod tests {
     fn a_comparison_ends_with_the_effect_of_all_changes() {
         let text =
             "apiVersion: kontiki.dev/v1\nkind: MachineConfig\nrole: master\ncluster: {init: {}}\n";
-        let old = check(text).expect("valid");
-        let new = check(&format!("{text}kernel: {{arguments: [quiet]}}\n")).expect("valid");
+        let old = parse_and_validate(text).expect("valid");
+        let new =
+            parse_and_validate(&format!("{text}kernel: {{arguments: [quiet]}}\n")).expect("valid");
         assert_eq!(
-            compare(&old, &old).expect("text"),
+            describe_changes(&old, &old).expect("text"),
             "The configs are equivalent.\n"
         );
-        let out = compare(&old, &new).expect("text");
+        let out = describe_changes(&old, &new).expect("text");
         assert!(
             out.ends_with("In all: the machine has to reboot.\n"),
             "{out}"

@@ -2,18 +2,17 @@
 //!
 //! Entry points: [`commands::run`] dispatches the subcommands, [`master::start`] and [`worker::start`] compose a node.
 
-mod access;
 mod agent;
 mod args;
 mod bootstrap_objects;
 mod certificates;
 mod cluster;
+mod cluster_access;
 mod commands;
 mod config;
 mod control_plane;
 mod controller_runtime;
 mod down;
-mod encryption_check;
 mod endpoints;
 mod fake_nodes;
 mod file_limit;
@@ -37,6 +36,7 @@ mod run_dir_lock;
 mod snapshot;
 mod version;
 mod virtual_ip;
+mod wireguard_check;
 mod worker;
 
 use std::process::ExitCode;
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
     match commands::run(args::Args::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         // The exit code of a process that SIGPIPE has terminated.
-        Err(e) if output::is_closed(&e) => ExitCode::from(141),
+        Err(e) if output::is_broken_pipe(&e) => ExitCode::from(141),
         Err(e) => {
             print_error(&format!("kontiki: {e:#}"));
             ExitCode::FAILURE

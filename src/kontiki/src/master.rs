@@ -11,7 +11,9 @@ use async_trait::async_trait;
 use kontiki_apiserver::encryption::{EncryptedStore, EncryptionConfig};
 use kontiki_apiserver::masters::{Members, Registration};
 use kontiki_apiserver::service_account_keys::{ServiceAccountKeys, ServiceAccountKeysConfig};
-use kontiki_apiserver::{AdmissionConfiguration, ApiServer, KubeletAccess, Running, masters};
+use kontiki_apiserver::{
+    AdmissionConfiguration, ApiServer, KubeletAccess, RunningApiServer, masters,
+};
 use kontiki_base::{Metrics, SystemClock, Tasks};
 use kontiki_controllers::serviceaccount_token::TokenSigner;
 use kontiki_pki::Ca;
@@ -44,7 +46,7 @@ pub(crate) struct Master {
 
 /// Moves clients and the Raft leadership to other masters before this one stops.
 pub(crate) struct GracefulShutdown {
-    apiserver: Arc<Running>,
+    apiserver: Arc<RunningApiServer>,
     registration: Registration,
     store: Arc<RaftStore>,
 }
@@ -53,7 +55,7 @@ impl GracefulShutdown {
     /// Removes this master from the endpoints of the Service `kubernetes`, and transfers the leadership. The API is served meanwhile.
     pub(crate) async fn run(&self) {
         self.apiserver.set_shutting_down();
-        self.registration.withdraw().await;
+        self.registration.deregister().await;
         let transfer = tokio::time::timeout(TRANSFER_TIMEOUT, self.store.transfer_leadership());
         if transfer.await.is_err() {
             tracing::warn!(
@@ -107,14 +109,14 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     let encryption = EncryptionConfig {
         peer_ca_key_pem: certificates.pki.peer_ca().key_pem().to_owned(),
         key_file: certificates::encryption_key_file(config),
-        member: store.node_id(),
+        member_id: store.node_id(),
         masters: Arc::new(RaftMembers(store.clone())),
     };
     let encrypted = EncryptedStore::open(store.clone(), encryption, tasks)
         .context("the Secrets cannot be decrypted")?;
     let service_account_keys = ServiceAccountKeysConfig {
         peer_ca_key_pem: certificates.pki.peer_ca().key_pem().to_owned(),
-        member: store.node_id(),
+        member_id: store.node_id(),
         masters: Arc::new(RaftMembers(store.clone())),
         clock: Arc::new(SystemClock),
     };
@@ -125,9 +127,9 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     );
     let key_source = encrypted.clone();
     // The section of a snapshot that holds the cluster's keys and settings.
-    let section =
+    let encode_cluster_section =
         move || ClusterSection::encode(&keys, &settings, key_source.newest_key().as_ref());
-    let snapshots = Arc::new(SnapshotSource::new(store.clone(), section));
+    let snapshots = Arc::new(SnapshotSource::new(store.clone(), encode_cluster_section));
     let endpoints = KontikiEndpoints {
         membership: store.clone(),
         keys: certificates.pki.keys().clone(),
@@ -140,7 +142,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     let apiserver_config = kontiki_apiserver::Config {
         listen: vec![SocketAddr::new(config.bind_address, config.secure_port)],
         advertise: config.advertise_address,
-        serving: certificates.apiserver.clone(),
+        serving_certificate: certificates.apiserver.clone(),
         client_ca_pem: certificates.pki.ca().cert_pem().to_owned(),
         service_account_key_pem: certificates.pki.service_account_key_pem().to_owned(),
         service_account_keys: Some(service_account_keys),
@@ -150,7 +152,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
             certificate: certificates.kubelet_client.clone(),
             ca_pem: certificates.pki.ca().cert_pem().to_owned(),
         }),
-        front_proxy: certificates.front_proxy.clone(),
+        front_proxy_certificate: certificates.front_proxy.clone(),
         tunnels_only: config.tunnels_only,
         service_cidr: config.service_cidr,
         node_ports: config.node_port_range,
@@ -165,7 +167,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     let apiserver = Arc::new(apiserver);
     let api = apiserver.in_process.clone();
     apiserver.wait_ready().await;
-    encrypted.prepare().await;
+    encrypted.initialize_keys().await;
     let events = NodeEvents::start(schedule::COMPONENT, &config.node_name, &api, tasks);
     let leadership = store.leadership();
     schedule::start(
@@ -177,8 +179,8 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         tasks,
     )?;
     let control_plane = ControlPlane {
-        cluster: store.cluster_id().to_owned(),
-        holder: format!("{}_{:016x}", config.node_name, store.node_id()),
+        cluster_id: store.cluster_id().to_owned(),
+        holder_identity: format!("{}_{:016x}", config.node_name, store.node_id()),
         apiserver: apiserver.clone(),
         informers: SharedInformerFactory::new(api.clone(), tasks.clone()),
         members: Arc::new(RaftMembers(store.clone())),
@@ -191,7 +193,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         control_plane.start_informers()?;
         leader_election::run(store.leadership(), control_plane, tasks);
     }
-    let own_api_server = certificates.node.clone();
+    let own_api_server = certificates.node_client.clone();
     virtual_ip::start(config, &store, &api, own_api_server, metrics, tasks)?;
     let port = apiserver
         .local_addresses
@@ -199,7 +201,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         .map_or(0, SocketAddr::port);
     let this_master = masters::Master {
         name: config.node_name.clone(),
-        member: Some(store.node_id()),
+        member_id: Some(store.node_id()),
         address: SocketAddr::new(config.advertise_address, port),
     };
     // Registers this master as an endpoint of the Service `kubernetes`.
@@ -223,7 +225,7 @@ fn stop_on_failure(store: &Arc<RaftStore>, tasks: &Tasks) {
     let (store, token) = (store.clone(), tasks.token().clone());
     tasks.spawn("store", async move {
         tokio::select! {
-            reason = store.failed() => tracing::error!(reason, "the store has failed: this master exits"),
+            reason = store.wait_for_failure() => tracing::error!(reason, "the store has failed: this master exits"),
             () = token.cancelled() => {}
         }
     });
@@ -252,7 +254,7 @@ fn scheduler_config(config: &Config) -> Result<kontiki_scheduler::Config> {
 fn control_loops(
     config: &Config,
     certificates: &MasterCertificates,
-    apiserver: &Arc<Running>,
+    apiserver: &Arc<RunningApiServer>,
 ) -> Result<Option<ControlLoops>> {
     if config.controllers.iter().all(String::is_empty) {
         return Ok(None);

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, ErrorKind, Write};
 
-/// Standard output with errors that [`is_closed`] recognizes.
+/// Standard output with errors that [`is_broken_pipe`] recognizes.
 pub(crate) struct Output(io::Stdout);
 
 /// The cause of write errors after the reader has closed the pipe.
@@ -22,7 +22,7 @@ pub(crate) fn stdout() -> Output {
     Output(io::stdout())
 }
 
-fn with_cause(e: io::Error) -> io::Error {
+fn tag_broken_pipe(e: io::Error) -> io::Error {
     match e.kind() {
         ErrorKind::BrokenPipe => io::Error::new(ErrorKind::BrokenPipe, Closed),
         _ => e,
@@ -31,16 +31,16 @@ fn with_cause(e: io::Error) -> io::Error {
 
 impl Write for Output {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        self.0.write(buf).map_err(with_cause)
+        self.0.write(buf).map_err(tag_broken_pipe)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush().map_err(with_cause)
+        self.0.flush().map_err(tag_broken_pipe)
     }
 }
 
 /// Whether a command failed only because its output was closed.
-pub(crate) fn is_closed(e: &anyhow::Error) -> bool {
+pub(crate) fn is_broken_pipe(e: &anyhow::Error) -> bool {
     e.chain()
         .filter_map(|cause| cause.downcast_ref::<io::Error>()?.get_ref())
         .any(<dyn std::error::Error + Send + Sync>::is::<Closed>)

@@ -34,7 +34,7 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &Config) -> Result
     let recovery = tokio::task::spawn_blocking(move || Recovery::open(&path))
         .await?
         .context("cannot open the store")?;
-    let peer = pki.peer_identity(
+    let peer = pki.load_or_issue_peer_identity(
         "peer",
         &Profile::peer(&config.node_name, &[config.peer_address]),
     )?;
@@ -87,7 +87,7 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &Config) -> Result
         "start it with `kontiki server`; empty the disks of the other masters (`kontiki reset`) and join them with \
          `kontiki token create --role server --print-join-command`.\nThe store as it was before is kept in {}: remove it when \
          all is well. To go back, stop the master, move {} away, and move this one there.",
-        recovered.kept.display(),
+        recovered.old_data_dir.display(),
         cluster::store_path(config).display()
     )?;
     Ok(())
@@ -154,10 +154,10 @@ mod tests {
 
     #[test]
     fn a_cluster_with_a_quorum_is_never_recovered() {
-        let silent = PeerQuorumStatus::Unreachable("timed out".into());
+        let unreachable = PeerQuorumStatus::Unreachable("timed out".into());
         for lost in [false, true] {
             let e = check_no_quorum(
-                &answers(&[silent.clone(), PeerQuorumStatus::HasQuorum]),
+                &answers(&[unreachable.clone(), PeerQuorumStatus::HasQuorum]),
                 lost,
             )
             .expect_err("it works");
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_loss_of_silent_members_must_be_confirmed() {
+    fn the_loss_of_unreachable_members_must_be_confirmed() {
         let all = answers(&[
             PeerQuorumStatus::Unreachable("timed out".into()),
             PeerQuorumStatus::NoQuorum("no leader".into()),

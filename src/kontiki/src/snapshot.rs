@@ -33,7 +33,7 @@ pub(crate) use source::SnapshotSource;
 type Chunks = BoxStream<'static, io::Result<Bytes>>;
 
 /// The name of a snapshot in its destination.
-fn name(header: &BackupHeader) -> SnapshotName {
+fn snapshot_name(header: &BackupHeader) -> SnapshotName {
     let created = i64::try_from(header.created_ms).unwrap_or(0);
     let time = jiff::Timestamp::from_millisecond(created).unwrap_or_default();
     SnapshotName::new(&header.cluster, time, header.revision.0)
@@ -51,18 +51,18 @@ pub(crate) async fn save(
     let destination = config.snapshots.open()?;
     let started_at = Instant::now();
     let (header, chunks) = if args.offline {
-        offline(config).await?
+        snapshot_from_disk(config).await?
     } else {
-        online(kubeconfig).await?
+        snapshot_from_api(kubeconfig).await?
     };
-    let name = name(&header);
+    let name = snapshot_name(&header);
     let location = args.output.as_ref().map_or_else(
         || format!("{destination}/{name}"),
         |f| f.display().to_string(),
     );
     let mut upload = match &args.output {
         Some(file) => Upload::to_file(file).await?,
-        None => destination.upload(&name).await?,
+        None => destination.begin_upload(&name).await?,
     };
     if let Err(e) = transfer::copy(chunks, &mut upload).await {
         upload.abort().await;
@@ -74,14 +74,16 @@ pub(crate) async fn save(
         Some(file) => read_file(file).await?,
         None => destination.read(&name.to_string()).await?,
     };
-    let (summary, key) = verified(chunks).await.with_context(|| location.clone())?;
+    let (summary, key) = verify_and_read_key_id(chunks)
+        .await
+        .with_context(|| location.clone())?;
     let mut out = crate::output::stdout();
     writeln!(
         out,
         "{location}: {} keys at revision {}, {}, taken and checked in {:.1} s",
         summary.records,
         summary.header.revision,
-        size(summary.file_bytes),
+        format_size(summary.file_bytes),
         started_at.elapsed().as_secs_f64()
     )?;
     if let Some(key) = key {
@@ -95,7 +97,7 @@ pub(crate) async fn save(
 }
 
 /// Verifies a snapshot. Also returns the id of the encryption key that a restore needs.
-async fn verified(chunks: Chunks) -> Result<(BackupSummary, Option<KeyId>)> {
+async fn verify_and_read_key_id(chunks: Chunks) -> Result<(BackupSummary, Option<KeyId>)> {
     let (sender, key) = oneshot::channel();
     let summary = transfer::verify(chunks, move |section| {
         // Sending cannot fail: the receiver lives until the verification has ended.
@@ -107,7 +109,7 @@ async fn verified(chunks: Chunks) -> Result<(BackupSummary, Option<KeyId>)> {
 }
 
 /// A snapshot of the running cluster through its API.
-async fn online(kubeconfig: &Path) -> Result<(BackupHeader, Chunks)> {
+async fn snapshot_from_api(kubeconfig: &Path) -> Result<(BackupHeader, Chunks)> {
     let hint =
         "if this cluster does not run, --offline takes a snapshot from the disk of this master";
     let remote = RestClient::from_kubeconfig(kubeconfig)
@@ -124,9 +126,9 @@ async fn online(kubeconfig: &Path) -> Result<(BackupHeader, Chunks)> {
 }
 
 /// A snapshot from the disk of a stopped master.
-async fn offline(config: &Config) -> Result<(BackupHeader, Chunks)> {
+async fn snapshot_from_disk(config: &Config) -> Result<(BackupHeader, Chunks)> {
     let disk = DiskState::read(config)?;
-    let (Some(pki), Some(record)) = (&disk.pki, &disk.record) else {
+    let (Some(pki), Some(record)) = (&disk.pki, &disk.membership) else {
         bail!(
             "{} does not hold a master's disk with its keys: there is nothing to take a snapshot of",
             config.data_dir.display()
@@ -187,7 +189,7 @@ pub(crate) async fn list(config: &Config) -> Result<()> {
             out,
             "{:width$}  {:>10}  {:>6}  {}",
             e.name.to_string(),
-            size(e.bytes),
+            format_size(e.bytes),
             format_age(age),
             e.name.revision
         )?;
@@ -200,10 +202,12 @@ pub(crate) async fn list(config: &Config) -> Result<()> {
 /// # Errors
 /// The snapshot is damaged; the message says where.
 pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &Config) -> Result<()> {
-    let (location, chunks) = find(&args.snapshot, config).await?;
-    let (summary, key) = verified(chunks).await.with_context(|| location.clone())?;
+    let (location, chunks) = open_snapshot(&args.snapshot, config).await?;
+    let (summary, key) = verify_and_read_key_id(chunks)
+        .await
+        .with_context(|| location.clone())?;
     let header = &summary.header;
-    let taken = name(header).time;
+    let taken = snapshot_name(header).time;
     let mut out = crate::output::stdout();
     writeln!(out, "{location} is whole")?;
     for (label, value) in [
@@ -215,8 +219,8 @@ pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &Config) -> Re
             "size",
             format!(
                 "{} ({} of state)",
-                size(summary.file_bytes),
-                size(summary.data_bytes)
+                format_size(summary.file_bytes),
+                format_size(summary.data_bytes)
             ),
         ),
         (
@@ -235,7 +239,7 @@ pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &Config) -> Re
 }
 
 /// Opens a snapshot by its path, or by its name in the destination. Also returns its full name for messages.
-async fn find(snapshot: &str, config: &Config) -> Result<(String, Chunks)> {
+async fn open_snapshot(snapshot: &str, config: &Config) -> Result<(String, Chunks)> {
     if snapshot.contains('/') || Path::new(snapshot).is_file() {
         let chunks = read_file(Path::new(snapshot)).await?;
         return Ok((snapshot.to_owned(), chunks));
@@ -255,7 +259,7 @@ async fn read_file(file: &Path) -> Result<Chunks> {
 }
 
 /// Formats a number of bytes, as `1.5 KiB`.
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64;
     let mut unit = 0;
@@ -288,9 +292,9 @@ mod tests {
     fn sizes_and_ages_are_formatted() {
         assert_eq!(
             (
-                size(1023).as_str(),
-                size(1536).as_str(),
-                size(3 << 30).as_str()
+                format_size(1023).as_str(),
+                format_size(1536).as_str(),
+                format_size(3 << 30).as_str()
             ),
             ("1023 B", "1.5 KiB", "3.0 GiB")
         );

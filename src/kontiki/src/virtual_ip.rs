@@ -41,7 +41,7 @@ struct VirtualIp {
     host: HostNetwork,
     events: NodeEvents,
     /// 1 while this master holds the address.
-    held: Gauge<u64, AtomicU64>,
+    held_gauge: Gauge<u64, AtomicU64>,
 }
 
 /// Holds the virtual IP while this master leads, if the configuration has one. The API server has to be ready.
@@ -67,7 +67,7 @@ pub(crate) fn start(
         node_ip: config.node_ip,
         host,
         events: NodeEvents::start(COMPONENT, &config.node_name, api, tasks),
-        held: metrics.register(
+        held_gauge: metrics.register(
             "kontiki_api_virtual_ip_held",
             "1 while this master has the virtual IP of the API server, else 0",
             Gauge::default(),
@@ -102,10 +102,10 @@ impl VirtualIp {
                 self.release().await;
                 claim = Claim::None;
             }
-            let leads = leadership.borrow_and_update().leads;
+            let leads = leadership.borrow_and_update().is_leader;
             let (step, started) = (plan::next_step(leads, claim), Instant::now());
             claim = self.execute(step, claim).await;
-            if matches!(step, Step::Take | Step::Renew { .. }) {
+            if matches!(step, Step::Acquire | Step::Renew { .. }) {
                 renewed_at = started;
             }
             let next_at = async {
@@ -137,23 +137,23 @@ impl VirtualIp {
                 tracing::info!(address = %self.address, "this master has given up the virtual IP");
                 return Claim::None;
             }
-            Step::Probe => self.probe().await.map(|owner| claim.probed(owner)),
-            Step::Take => self.renew(true).await.map(|()| {
-                self.held.set(1);
+            Step::Probe => self.probe().await.map(|owner| claim.after_probe(owner)),
+            Step::Acquire => self.renew(true).await.map(|()| {
+                self.held_gauge.set(1);
                 tracing::info!(address = %self.address, "this master has the virtual IP");
                 Claim::Held { renewals: 0 }
             }),
-            Step::Renew { announce } => self.renew(announce).await.map(|()| claim.renewed()),
-            Step::Check => self.probe().await.map(|owner| {
+            Step::Renew { announce } => self.renew(announce).await.map(|()| claim.after_renewal()),
+            Step::CheckDuplicate => self.probe().await.map(|owner| {
                 if let Some(owner) = owner {
                     self.report_conflict(owner);
                 }
-                claim.renewed()
+                claim.after_renewal()
             }),
         };
         match result {
             Ok(claim) => {
-                if let Some(owner) = claim.conflict() {
+                if let Some(owner) = claim.confirmed_conflict() {
                     self.report_conflict(owner);
                 }
                 claim
@@ -217,13 +217,13 @@ impl VirtualIp {
 
     /// Removes the address from every link.
     async fn release(&self) {
-        self.held.set(0);
+        self.held_gauge.set(0);
         let links = &self.host.links;
         for (link, address) in links.addresses().await.unwrap_or_default() {
             if address.addr() == self.address
                 && let Err(e) = links.remove_address(&link, address).await
             {
-                let error = kontiki_base::chain(&e);
+                let error = kontiki_base::error_chain(&e);
                 tracing::warn!(error, "the kernel removes the virtual IP in {LIFETIME:?}");
             }
         }
@@ -250,14 +250,14 @@ mod tests {
     const NODE_IP: &str = "192.0.2.1/24";
     const ADDRESS: &str = "192.0.2.100";
 
-    async fn on_link(host: &FakeHostNetwork) -> bool {
+    async fn is_assigned(host: &FakeHostNetwork) -> bool {
         let all = host.links.addresses().await.expect("a fake");
         all.iter().any(|(_, a)| a.addr().to_string() == ADDRESS)
     }
 
-    async fn until(host: &FakeHostNetwork, held: bool) {
+    async fn wait_until_assigned(host: &FakeHostNetwork, held: bool) {
         let changed = async {
-            while on_link(host).await != held {
+            while is_assigned(host).await != held {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
@@ -270,25 +270,28 @@ mod tests {
     async fn the_leader_has_the_address_unless_a_neighbour_has_it() {
         let (network, host) = HostNetwork::fake();
         host.links.ensure_bridge("eth0").await.expect("a fake");
-        let own = NODE_IP.parse().expect("valid");
-        host.links.ensure_address("eth0", own).await.expect("there");
+        let node_address = NODE_IP.parse().expect("valid");
+        host.links
+            .ensure_address("eth0", node_address)
+            .await
+            .expect("there");
         let address: IpAddr = ADDRESS.parse().expect("valid");
         // A killed process has left the address on the link.
-        let left = host.links.ensure_address("eth0", address.into());
-        left.await.expect("there");
+        let stale_address = host.links.ensure_address("eth0", address.into());
+        stale_address.await.expect("there");
         let tasks = Tasks::default();
         let api: Arc<dyn Api> = Arc::new(FakeApi::default());
         let virtual_ip = VirtualIp {
             address,
-            node_ip: own.addr(),
+            node_ip: node_address.addr(),
             host: network,
             events: NodeEvents::start(COMPONENT, "m1", &api, &tasks),
-            held: Gauge::default(),
+            held_gauge: Gauge::default(),
         };
         let leadership = watch::Sender::new(Leadership::default());
-        let lead = |leads| {
+        let set_leading = |leads| {
             leadership.send_replace(Leadership {
-                leads,
+                is_leader: leads,
                 ..Leadership::default()
             })
         };
@@ -296,31 +299,34 @@ mod tests {
         tasks.spawn("virtual-ip", async move {
             virtual_ip.run(changes, &token).await;
         });
-        until(&host, false).await;
-        lead(true);
-        until(&host, true).await;
-        let announced = host.neighbours.announced();
+        wait_until_assigned(&host, false).await;
+        set_leading(true);
+        wait_until_assigned(&host, true).await;
+        let announced = host.neighbours.announcements();
         assert_eq!(announced[0], ("eth0".to_owned(), address));
-        lead(false);
-        until(&host, false).await;
+        set_leading(false);
+        wait_until_assigned(&host, false).await;
         // The previous leader has not released the address yet.
         let neighbour = Mac([2, 0, 0, 0, 0, 9]);
         host.neighbours.set_owner(address, Some(neighbour));
-        lead(true);
+        set_leading(true);
         tokio::time::sleep(Duration::from_secs(60)).await;
-        assert!(!on_link(&host).await);
+        assert!(!is_assigned(&host).await);
         host.neighbours.set_owner(address, None);
-        until(&host, true).await;
+        wait_until_assigned(&host, true).await;
         // This process hangs and another master claims the address, before this master learns of the leadership change.
         host.neighbours.set_owner(address, Some(neighbour));
         tokio::time::advance(Duration::from_secs(10)).await;
-        until(&host, false).await;
+        wait_until_assigned(&host, false).await;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(!on_link(&host).await);
+        assert!(!is_assigned(&host).await);
         host.neighbours.set_owner(address, None);
-        until(&host, true).await;
+        wait_until_assigned(&host, true).await;
         tasks.stop().await;
-        assert!(!on_link(&host).await, "it is removed at a graceful stop");
-        assert_eq!(tasks.failed(), None);
+        assert!(
+            !is_assigned(&host).await,
+            "it is removed at a graceful stop"
+        );
+        assert_eq!(tasks.failure(), None);
     }
 }

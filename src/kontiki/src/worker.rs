@@ -13,7 +13,7 @@ use kontiki_host::HostNetwork;
 use kontiki_kubelet::config::id_pool::IdPool;
 use kontiki_kubelet::{Host, Kubelet};
 use kontiki_machine::launch;
-use kontiki_network::{NetworkConfig, NetworkFamily, PodNetwork};
+use kontiki_network::{FamilyAddresses, NetworkConfig, PodNetwork};
 use kontiki_pki::tls::{self, ReloadableCertificate};
 use kontiki_proxy::{LocalVip, Protocol, Proxy, ProxyConfig, ProxyFamily};
 use kontiki_reconcile::Api;
@@ -57,7 +57,7 @@ pub(crate) fn kubelet_dir(data_dir: &Path) -> PathBuf {
 pub(crate) fn containerd_config(config: &Config) -> ContainerdConfig {
     let mut runtime = ContainerdConfig::new(&config.data_dir, &config.run_dir);
     runtime.cni_bin_dir.clone_from(&config.cni_bin_dir);
-    runtime.registries = config.registries_dir();
+    runtime.registries_dir = config.registries_dir();
     if config.pod_network.is_none() {
         runtime.cni_conf_dir = EXTERNAL_CNI_CONF_DIR.into();
     }
@@ -66,14 +66,14 @@ pub(crate) fn containerd_config(config: &Config) -> ContainerdConfig {
     }
     if let Some(socket) = &config.runtime_endpoint {
         runtime.socket.clone_from(socket);
-        runtime.external = true;
+        runtime.is_externally_managed = true;
     }
     runtime
 }
 
 /// The configuration of Kontiki's pod network. With `--cni none` it is used to remove the network.
 pub(crate) fn pod_network_config(config: &Config) -> NetworkConfig {
-    let families = config.by_family(|node_ip, service_cidr, cluster_cidr| NetworkFamily {
+    let families = config.by_family(|node_ip, service_cidr, cluster_cidr| FamilyAddresses {
         node_ip,
         cluster_cidr,
         service_cidr,
@@ -161,7 +161,7 @@ pub(crate) async fn start(
         local_vips: vec![vip(Protocol::Udp), vip(Protocol::Tcp)],
         host_ports: config.host_ports(),
         // Whether pods may connect to the cloud's metadata service.
-        metadata_access: config.metadata_access,
+        allows_metadata_access: config.metadata_access,
         mode: config.proxy_mode,
         bgp: config.bgp.clone(),
         healthz_address: Some(config.proxy_healthz),
@@ -181,7 +181,7 @@ pub(crate) async fn start(
     let dns = DnsConfig {
         domain: config.cluster_domain.clone(),
         resolv_conf: config.resolv_conf.clone(),
-        ranges: config
+        cluster_cidrs: config
             .service_cidr
             .into_iter()
             .chain(config.cluster_cidr)

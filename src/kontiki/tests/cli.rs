@@ -9,7 +9,7 @@ fn kontiki(args: &[&str]) -> Output {
         .expect("the program starts")
 }
 
-fn refusal(args: &[&str]) -> String {
+fn stderr_of_failure(args: &[&str]) -> String {
     // If an option is accepted by mistake, no files are created outside of this directory.
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name).display().to_string();
@@ -98,7 +98,7 @@ fn wrong_options_are_refused_with_the_reason() {
         ),
         (&["stats"], "a similar subcommand exists: 'status'"),
     ] {
-        let text = refusal(args);
+        let text = stderr_of_failure(args);
         assert!(text.contains(want), "{args:?}: {text}");
     }
 }
@@ -108,7 +108,7 @@ fn an_unknown_field_of_the_file_is_refused_with_a_suggestion() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("config.yaml");
     std::fs::write(&file, "clusterCIDR: 10.244.0.0/16\n").expect("written");
-    let text = refusal(&["server", "--config", file.to_str().expect("text")]);
+    let text = stderr_of_failure(&["server", "--config", file.to_str().expect("text")]);
     assert!(
         text.contains("clusterCIDR") && text.contains("did you mean `clusterCidr`?"),
         "{text}"
@@ -117,7 +117,7 @@ fn an_unknown_field_of_the_file_is_refused_with_a_suggestion() {
 
 #[test]
 fn status_without_a_node_is_an_error() {
-    let text = refusal(&["status", "--config-dir", "/nowhere"]);
+    let text = stderr_of_failure(&["status", "--config-dir", "/nowhere"]);
     assert!(text.contains("if no master runs on this machine"), "{text}");
 }
 
@@ -133,7 +133,7 @@ fn kubeconfig_from_the_environment_is_used() {
 }
 
 #[test]
-fn help_has_the_name_of_the_program_for_every_file_name() {
+fn help_shows_the_name_kontiki_regardless_of_argv0() {
     use std::os::unix::process::CommandExt;
     let out = Command::new(env!("CARGO_BIN_EXE_kontiki"))
         .arg0("/proc/1/exe")

@@ -8,7 +8,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
-use kontiki_apiserver::{AdmissionConfiguration, ApiServer, Config, Leader, Running, TokenIssuer};
+use kontiki_apiserver::{
+    AdmissionConfiguration, ApiServer, Config, Leader, RunningApiServer, TokenIssuer,
+};
 use kontiki_base::{Metrics, Tasks};
 use kontiki_client::RestClient;
 use kontiki_controllers::Controllers;
@@ -26,26 +28,26 @@ use serde_json::{Value, json};
 const DEADLINE: Duration = Duration::from_secs(20);
 
 struct Master {
-    running: Running,
+    running: RunningApiServer,
     tasks: Tasks,
     url: String,
 }
 
-async fn start(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
+async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
     let localhost = "127.0.0.1".parse().expect("an address");
     let profile = Profile::server("kube-apiserver", &[], &[localhost]);
     let identity = pki.ca().issue(&profile).expect("a certificate");
     let config = Config {
         listen: vec!["127.0.0.1:0".parse().expect("an address")],
         advertise: localhost,
-        serving: ReloadableCertificate::new(&identity).expect("it is usable"),
+        serving_certificate: ReloadableCertificate::new(&identity).expect("it is usable"),
         client_ca_pem: pki.ca().cert_pem().to_owned(),
         service_account_key_pem: pki.service_account_key_pem().to_owned(),
         service_account_keys: None,
         service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
         authentication_config: None,
         kubelet: None,
-        front_proxy: ReloadableCertificate::default(),
+        front_proxy_certificate: ReloadableCertificate::default(),
         tunnels_only: false,
         service_cidr: "10.96.0.0/16".parse().expect("a range"),
         node_ports: (30000, 32767),
@@ -66,7 +68,7 @@ async fn start(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
     }
 }
 
-fn remote(ca: &Ca, masters: Vec<String>) -> RestClient {
+fn admin_client(ca: &Ca, masters: Vec<String>) -> RestClient {
     let admin = Profile::client("kubernetes-admin", "system:masters");
     RestClient::new(&kontiki_client::Config {
         masters,
@@ -78,14 +80,14 @@ fn remote(ca: &Ca, masters: Vec<String>) -> RestClient {
 }
 
 /// An API that counts lists and watches.
-struct Counted {
+struct CountingApi {
     api: RestClient,
     lists: AtomicUsize,
     watches: AtomicUsize,
 }
 
 #[async_trait]
-impl Api for Counted {
+impl Api for CountingApi {
     async fn call(&self, request: Request) -> Result<Bytes, CallError> {
         self.api.call(request).await
     }
@@ -110,11 +112,11 @@ impl Api for Counted {
 }
 
 #[derive(Debug, Deserialize)]
-struct Thing {
+struct ConfigMapMetadata {
     metadata: ObjectMeta,
 }
 
-impl View for Thing {
+impl View for ConfigMapMetadata {
     fn metadata(&self) -> &ObjectMeta {
         &self.metadata
     }
@@ -124,7 +126,7 @@ fn configmap(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}})
 }
 
-async fn until(what: &str, mut done: impl FnMut() -> bool) {
+async fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
     let waited = tokio::time::timeout(DEADLINE, async {
         while !done() {
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -138,24 +140,29 @@ async fn a_client_fails_over_to_another_master_without_a_new_list() {
     let dir = tempfile::tempdir().expect("a directory");
     let pki = Pki::load_or_create(dir.path()).expect("keys");
     let store = Arc::new(kontiki_raft::memory());
-    let (a, b) = (start(&store, &pki).await, start(&store, &pki).await);
-    let at_b = Client::new(b.running.in_process.clone(), "test");
-    let api = Arc::new(Counted {
-        api: remote(pki.ca(), vec![a.url.clone(), b.url.clone()]),
+    let (a, b) = (
+        start_master(&store, &pki).await,
+        start_master(&store, &pki).await,
+    );
+    let client_of_b = Client::new(b.running.in_process.clone(), "test");
+    let api = Arc::new(CountingApi {
+        api: admin_client(pki.ca(), vec![a.url.clone(), b.url.clone()]),
         lists: AtomicUsize::new(0),
         watches: AtomicUsize::new(0),
     });
-    let (follower, tasks): (Arc<dyn Api>, _) = (api.clone(), Tasks::default());
-    let only = Selection {
+    let (failover_api, tasks): (Arc<dyn Api>, _) = (api.clone(), Tasks::default());
+    let selection = Selection {
         namespace: "default".into(),
         ..Selection::default()
     };
-    let cache = Informer::<Thing>::start(&tasks, &follower, known::configmaps(), only);
+    let cache =
+        Informer::<ConfigMapMetadata>::start(&tasks, &failover_api, known::configmaps(), selection);
     cache.wait_for_sync().await;
-    at_b.create(known::configmaps(), "default", &configmap("one"))
+    client_of_b
+        .create(known::configmaps(), "default", &configmap("one"))
         .await
         .expect("created");
-    until("the watch of the first master has the object", || {
+    wait_until("the watch of the first master has the object", || {
         cache.get("default", "one").is_some()
     })
     .await;
@@ -170,14 +177,15 @@ async fn a_client_fails_over_to_another_master_without_a_new_list() {
         took < Duration::from_secs(3),
         "watches do not delay the shutdown: {took:?}"
     );
-    at_b.create(known::configmaps(), "default", &configmap("two"))
+    client_of_b
+        .create(known::configmaps(), "default", &configmap("two"))
         .await
         .expect("created");
-    Client::new(follower.clone(), "test")
+    Client::new(failover_api.clone(), "test")
         .create(known::configmaps(), "default", &configmap("three"))
         .await
         .expect("created at the other master");
-    until("the watch resumes at the other master", || {
+    wait_until("the watch resumes at the other master", || {
         cache.get("default", "two").is_some() && cache.get("default", "three").is_some()
     })
     .await;
@@ -193,17 +201,20 @@ async fn a_master_that_accepts_without_a_response_is_abandoned() {
     let dir = tempfile::tempdir().expect("a directory");
     let pki = Pki::load_or_create(dir.path()).expect("keys");
     let store = Arc::new(kontiki_raft::memory());
-    let b = start(&store, &pki).await;
+    let b = start_master(&store, &pki).await;
     // The kernel accepts connections even for a stopped process.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("https://{}", silent.local_addr().expect("an address"));
-    let remote = remote(pki.ca(), vec![url, b.url.clone()]);
-    let asked = Instant::now();
+    let remote = admin_client(pki.ca(), vec![url, b.url.clone()]);
+    let requested_at = Instant::now();
     Client::new(Arc::new(remote.clone()), "test")
         .create(known::configmaps(), "default", &configmap("one"))
         .await
         .expect("created at the other master, because the first one received no request");
-    assert!(asked.elapsed() < DEADLINE, "a request may take a minute");
+    assert!(
+        requested_at.elapsed() < DEADLINE,
+        "a request may take a minute"
+    );
     assert_eq!(remote.masters()[0], format!("{}/", b.url));
     b.tasks.stop().await;
 }
@@ -212,10 +223,10 @@ async fn a_master_that_accepts_without_a_response_is_abandoned() {
 async fn a_master_of_another_cluster_with_the_same_keys_is_not_used() {
     let dir = tempfile::tempdir().expect("a directory");
     let pki = Pki::load_or_create(dir.path()).expect("keys");
-    let own = start(&Arc::new(kontiki_raft::memory()), &pki).await;
-    let other = start(&Arc::new(kontiki_raft::memory()), &pki).await;
+    let own = start_master(&Arc::new(kontiki_raft::memory()), &pki).await;
+    let other = start_master(&Arc::new(kontiki_raft::memory()), &pki).await;
     let both = vec![own.url.clone(), other.url.clone()];
-    let node = remote(pki.ca(), both);
+    let node = admin_client(pki.ca(), both);
     let create = async |remote: &RestClient, name: &str| {
         let client = Client::new(Arc::new(remote.clone()), "test");
         let object = configmap(name);
@@ -225,35 +236,35 @@ async fn a_master_of_another_cluster_with_the_same_keys_is_not_used() {
     create(&node, "one")
         .await
         .expect("created at its own master");
-    let id = node.cluster().expect("the cluster ID is known");
+    let id = node.cluster_id().expect("the cluster ID is known");
     own.tasks.stop().await;
     let e = create(&node, "two").await.expect_err("no master is left");
     assert!(
         matches!(
             e,
             CallError::Unavailable {
-                maybe_done: false,
+                maybe_executed: false,
                 ..
             }
         ),
         "{e:?}"
     );
     // The result is the same after a restart, with the saved cluster ID.
-    let kept = RestClient::new(&kontiki_client::Config {
+    let restarted_client = RestClient::new(&kontiki_client::Config {
         masters: vec![other.url.clone()],
         ca_pem: pki.ca().cert_pem().to_owned(),
-        cluster: Some(id),
+        cluster_id: Some(id),
         ..kontiki_client::Config::default()
     })
     .expect("a client");
-    let e = create(&kept, "two")
+    let e = create(&restarted_client, "two")
         .await
         .expect_err("the cluster ID differs");
     assert!(e.to_string().contains("master of another cluster"), "{e}");
-    let at_other = Client::new(other.running.in_process.clone(), "test");
-    let there = at_other.get::<Value>(known::configmaps(), "default", "two");
+    let client_of_other = Client::new(other.running.in_process.clone(), "test");
+    let lookup = client_of_other.get::<Value>(known::configmaps(), "default", "two");
     assert!(
-        there.await.is_err_and(|e| e.is_not_found()),
+        lookup.await.is_err_and(|e| e.is_not_found()),
         "the other cluster received no write"
     );
     other.tasks.stop().await;
@@ -283,32 +294,43 @@ fn pod(name: &str, node: Option<&str>) -> Value {
 }
 
 /// Starts the leader's scheduler and controllers, and returns the time until a pending pod is bound.
-async fn lead(master: &Master, term: u64, informers: Option<&SharedInformerFactory>) -> Duration {
+async fn time_to_first_binding(
+    master: &Master,
+    term: u64,
+    informers: Option<&SharedInformerFactory>,
+) -> Duration {
     let client = Client::new(master.running.in_process.clone(), "test");
     let name = format!("waits-{term}");
     client
         .create(known::pods(), "default", &pod(&name, None))
         .await
         .expect("created");
-    let (run, metrics) = (master.tasks.child(), Metrics::default());
+    let (leader_tasks, metrics) = (master.tasks.child(), Metrics::default());
     let config = kontiki_controllers::Config::default();
     let began = Instant::now();
     let leader = Leader {
         term,
         ..Leader::default()
     };
-    let api = master.running.lead(&leader).await.expect("it leads");
-    let cold = SharedInformerFactory::new(master.running.in_process.clone(), run.clone());
+    let api = master
+        .running
+        .acquire_fence(&leader)
+        .await
+        .expect("it leads");
+    let cold = SharedInformerFactory::new(master.running.in_process.clone(), leader_tasks.clone());
     let informers = informers.unwrap_or(&cold);
-    informers.catch_up().await.expect("the informers catch up");
+    informers
+        .wait_for_latest_revision()
+        .await
+        .expect("the informers catch up");
     Scheduler::start(
         kontiki_scheduler::Config::default(),
         informers,
         &api,
         &metrics,
-        &run,
+        &leader_tasks,
     );
-    Controllers::start(&config, informers, &api, &metrics, &run).expect("they start");
+    Controllers::start(&config, informers, &api, &metrics, &leader_tasks).expect("they start");
     let bound = async {
         loop {
             let p: Value = client
@@ -324,7 +346,7 @@ async fn lead(master: &Master, term: u64, informers: Option<&SharedInformerFacto
     let took = tokio::time::timeout(DEADLINE, bound)
         .await
         .expect("it is bound");
-    run.stop().await;
+    leader_tasks.stop().await;
     informers.remove_ended_handlers();
     took
 }
@@ -335,7 +357,7 @@ async fn a_new_leader_with_warm_caches_binds_pods_at_once() {
     let dir = tempfile::tempdir().expect("a directory");
     let pki = Pki::load_or_create(dir.path()).expect("keys");
     let store = Arc::new(kontiki_raft::memory());
-    let master = start(&store, &pki).await;
+    let master = start_master(&store, &pki).await;
     let client = Client::new(master.running.in_process.clone(), "test");
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
@@ -364,10 +386,13 @@ async fn a_new_leader_with_warm_caches_binds_pods_at_once() {
     Scheduler::start_informers(&informers);
     Controllers::start_informers(&config, &informers, &master.running.in_process)
         .expect("a configuration");
-    informers.catch_up().await.expect("the informers catch up");
-    let cold = lead(&master, 1, None).await;
-    let warm = lead(&master, 2, Some(&informers)).await;
-    let again = lead(&master, 3, Some(&informers)).await;
+    informers
+        .wait_for_latest_revision()
+        .await
+        .expect("the informers catch up");
+    let cold = time_to_first_binding(&master, 1, None).await;
+    let warm = time_to_first_binding(&master, 2, Some(&informers)).await;
+    let again = time_to_first_binding(&master, 3, Some(&informers)).await;
     println!(
         "{PODS} pods: the first pod is bound {cold:?} after the election with cold informers, {warm:?} and {again:?} with warm ones"
     );

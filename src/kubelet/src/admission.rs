@@ -24,7 +24,7 @@ struct Shortage<'a> {
 }
 
 /// Returns the pods among `others` that use resources and ports of the node, excluding `pod` itself.
-fn active_beside<'a>(pod: &Pod, others: &'a [Arc<Pod>]) -> Vec<&'a Pod> {
+fn other_active_pods<'a>(pod: &Pod, others: &'a [Arc<Pod>]) -> Vec<&'a Pod> {
     let others = others.iter().map(|p| &**p);
     others
         .filter(|p| p.metadata.uid != pod.metadata.uid && !p.is_terminal())
@@ -38,7 +38,7 @@ fn shortages(
     config: &Config,
     machine: &MachineInfo,
 ) -> impl Iterator<Item = Shortage<'static>> {
-    let active = active_beside(pod, others);
+    let active = other_active_pods(pod, others);
     let sum = |request_of: fn(&Pod) -> i64| active.iter().map(|p| request_of(p)).sum::<i64>();
     let checks = [
         (
@@ -172,7 +172,7 @@ pub fn rejection(
     if let Some(s) = lacking.next().filter(|_| !pod.is_critical()) {
         return Some(s.rejection());
     }
-    let active = active_beside(pod, others);
+    let active = other_active_pods(pod, others);
     let storage = storage_rejection(pod, &active, machine.allocatable_storage_bytes(config));
     if let Some(rejection) = storage.or_else(|| huge_pages_rejection(pod, &active, machine)) {
         return Some(rejection);
@@ -313,15 +313,16 @@ mod tests {
         ] {
             for list in ["containers", "initContainers"] {
                 let new = pod("new", list, "Pending", &port);
-                let with = |old| rejection(&new, &[new.clone(), old], &config, &machine);
-                let rejected = with(pod("old", "containers", "Running", &port_80));
+                let rejection_beside =
+                    |old| rejection(&new, &[new.clone(), old], &config, &machine);
+                let rejected = rejection_beside(pod("old", "containers", "Running", &port_80));
                 assert_eq!(rejected.is_none(), is_free, "{port}");
                 if let Some(r) = rejected {
                     assert_eq!(r.reason, "NodePorts");
                     assert!(r.message.starts_with("Predicate NodePorts failed: "));
                 }
                 let ended = pod("old", "containers", "Succeeded", &port_80);
-                assert_eq!(with(ended), None, "{port}");
+                assert_eq!(rejection_beside(ended), None, "{port}");
             }
         }
     }

@@ -63,8 +63,8 @@ impl PodResources {
         let none = Resources::default();
         let same =
             |a: &Resources, b: &Resources| !RESIZABLE_RESOURCES.iter().any(|r| a.differs(b, r));
-        let of = |r: &PodResources| r.pod.clone().unwrap_or_default();
-        same(&of(self), &of(other))
+        let pod_level = |r: &PodResources| r.pod.clone().unwrap_or_default();
+        same(&pod_level(self), &pod_level(other))
             && self
                 .containers
                 .iter()
@@ -129,7 +129,7 @@ pub struct ResizeDiff {
     /// The limits of the pod's cgroup have to be raised before its containers can be resized.
     pub raise_limits: bool,
     /// The limits of the pod's cgroup differ from the desired limits.
-    pub limits: bool,
+    pub limits_differ: bool,
 }
 
 impl ResizeDiff {
@@ -142,7 +142,7 @@ impl ResizeDiff {
     ) -> ResizeDiff {
         let mut out = ResizeDiff::default();
         for c in pod.all_containers() {
-            let latest = observed.latest(&c.name);
+            let latest = observed.latest_container(&c.name);
             if latest.is_some_and(|s| s.state == ContainerState::Running) {
                 let resize = container_resize(pod, c, applied);
                 out.in_place |= resize == ContainerResize::InPlace;
@@ -151,7 +151,7 @@ impl ResizeDiff {
         }
         if let Some(current) = limits {
             let final_limits = pod_limits(pod);
-            out.limits = *current != final_limits;
+            out.limits_differ = *current != final_limits;
             out.raise_limits = max_limits(current, &final_limits) != *current;
         }
         out
@@ -159,12 +159,12 @@ impl ResizeDiff {
 
     /// Whether there is something to apply before containers are restarted.
     pub fn needs_in_place_update(self) -> bool {
-        self.in_place || self.raise_limits || (self.limits && !self.restart)
+        self.in_place || self.raise_limits || (self.limits_differ && !self.restart)
     }
 
     /// Whether all resources are applied.
     pub fn is_empty(self) -> bool {
-        !(self.in_place || self.restart || self.limits)
+        !(self.in_place || self.restart || self.limits_differ)
     }
 }
 
@@ -266,7 +266,7 @@ impl Allocations {
     }
 
     /// Returns the pod with the resources in its spec replaced by the allocated resources.
-    pub(crate) fn admitted(&self, pod: &Arc<Pod>) -> Arc<Pod> {
+    pub(crate) fn with_allocated_resources(&self, pod: &Arc<Pod>) -> Arc<Pod> {
         match self.0.lock().by_uid.get(&pod.metadata.uid) {
             Some(a) => a.admitted.applied_to(pod),
             None => pod.clone(),
@@ -308,7 +308,7 @@ impl Allocations {
     }
 
     /// The applied resources of a pod.
-    pub(crate) fn applied(&self, uid: &str) -> PodResources {
+    pub(crate) fn applied_resources(&self, uid: &str) -> PodResources {
         let table = self.0.lock();
         table
             .by_uid
@@ -366,15 +366,15 @@ mod tests {
         let rejected = all.resize(&new, Vec::new, |_| Some("full"));
         assert!(matches!(rejected, ResizeOutcome::Rejected("full")));
         assert_eq!(all.pending_resizes(), ["u"]);
-        let has = all.admitted(&new);
+        let allocated = all.with_allocated_resources(&new);
         assert_eq!(
-            has.spec.containers[0].resources,
+            allocated.spec.containers[0].resources,
             old.spec.containers[0].resources
         );
         let admitted = all.resize(&new, Vec::new, |_| None::<()>);
         assert!(matches!(admitted, ResizeOutcome::Granted));
         assert!(all.pending_resizes().is_empty());
-        assert!(Arc::ptr_eq(&all.admitted(&new), &new));
+        assert!(Arc::ptr_eq(&all.with_allocated_resources(&new), &new));
     }
 
     #[test]
@@ -402,16 +402,16 @@ mod tests {
         before.save("u", dir.path());
         let after = Allocations::default();
         after.restore(&new, dir.path());
-        let has = after.admitted(&new);
+        let allocated = after.with_allocated_resources(&new);
         assert_eq!(
-            has.spec.containers[0].resources,
+            allocated.spec.containers[0].resources,
             old.spec.containers[0].resources
         );
     }
 
     #[test]
     fn the_resize_policy_decides_whether_a_container_is_restarted() {
-        let of = |cpu: &str, memory: &str| {
+        let pod_with_limits = |cpu: &str, memory: &str| {
             let limits = json!({"cpu": cpu, "memory": memory});
             let policy = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
             pod(
@@ -419,9 +419,9 @@ mod tests {
                 &json!({"resources": {"limits": limits}, "resizePolicy": policy}),
             )
         };
-        let applied = PodResources::of(&of("1", "1Gi"));
+        let applied = PodResources::of(&pod_with_limits("1", "1Gi"));
         let resize = |cpu, memory| {
-            let p = of(cpu, memory);
+            let p = pod_with_limits(cpu, memory);
             container_resize(&p, &p.spec.containers[0], &applied)
         };
         assert_eq!(resize("1000m", "1024Mi"), ContainerResize::None);

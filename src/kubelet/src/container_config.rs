@@ -9,8 +9,8 @@ use crate::config::Config;
 use crate::cri::v1 as cri;
 use crate::env::expand;
 use crate::labels::{
-    CONTAINER_NAME_LABEL, GRACE_PERIOD_ANNOTATION, HASH_ANNOTATION, MESSAGE_PATH_ANNOTATION,
-    MESSAGE_POLICY_ANNOTATION, RESTART_COUNT_ANNOTATION, pod_labels,
+    CONTAINER_NAME_LABEL, GRACE_PERIOD_ANNOTATION, HASH_ANNOTATION, RESTART_COUNT_ANNOTATION,
+    TERMINATION_MESSAGE_PATH_ANNOTATION, TERMINATION_MESSAGE_POLICY_ANNOTATION, pod_labels,
 };
 use crate::logs;
 use crate::machine_info::MachineInfo;
@@ -64,11 +64,11 @@ pub fn config(
     let annotations = HashMap::from([
         (HASH_ANNOTATION.to_owned(), hash(container)),
         (
-            MESSAGE_PATH_ANNOTATION.to_owned(),
-            message_path(container).to_owned(),
+            TERMINATION_MESSAGE_PATH_ANNOTATION.to_owned(),
+            termination_message_path(container).to_owned(),
         ),
         (
-            MESSAGE_POLICY_ANNOTATION.to_owned(),
+            TERMINATION_MESSAGE_POLICY_ANNOTATION.to_owned(),
             container
                 .termination_message_policy
                 .clone()
@@ -135,7 +135,7 @@ pub fn config(
 }
 
 /// The path of the termination message in the container.
-pub fn message_path(container: &Container) -> &str {
+pub fn termination_message_path(container: &Container) -> &str {
     container
         .termination_message_path
         .as_deref()
@@ -171,12 +171,12 @@ mod tests {
             env: vec![("X".into(), "7".into())],
             ..ContainerInputs::default()
         };
-        let made = config(&pod, container, 2, inputs, &testing::config()).expect("allowed");
-        assert_eq!(made.args, ["--x=7", "$(X)"]);
+        let cri_config = config(&pod, container, 2, inputs, &testing::config()).expect("allowed");
+        assert_eq!(cri_config.args, ["--x=7", "$(X)"]);
         assert_eq!(
             (
-                made.log_path.as_str(),
-                made.annotations[RESTART_COUNT_ANNOTATION].as_str()
+                cri_config.log_path.as_str(),
+                cri_config.annotations[RESTART_COUNT_ANNOTATION].as_str()
             ),
             ("c/2.log", "2")
         );

@@ -50,22 +50,22 @@ impl CpuManager {
         let whole_cpus = (reserved_millis.max(0) + MILLIS_PER_CPU - 1) / MILLIS_PER_CPU;
         let count = usize::try_from(whole_cpus).map_or(cpus.len(), |n| n.min(cpus.len()));
         // The reserved CPUs are chosen from all CPUs, so the choice is the same after every restart.
-        let reserved = topology.take(&cpus, count).unwrap_or_default();
+        let reserved = topology.select_cpus(&cpus, count).unwrap_or_default();
         CpuManager { topology, reserved }
     }
 
     /// The CPUs that can be assigned exclusively.
     pub(crate) fn allocatable(&self) -> CpuSet {
-        self.shared(&self.reserved)
+        self.shared_pool(&self.reserved)
     }
 
     /// Returns the shared pool: all CPUs except the exclusively `assigned` CPUs.
-    pub(crate) fn shared(&self, assigned: &CpuSet) -> CpuSet {
+    pub(crate) fn shared_pool(&self, assigned: &CpuSet) -> CpuSet {
         &self.topology.cpus() - assigned
     }
 
     /// Returns the CPUs that are available to a new pod, given the already `assigned` CPUs.
-    pub(crate) fn pool(&self, assigned: &CpuSet) -> CpuPool<'_> {
+    pub(crate) fn pool_for_new_pod(&self, assigned: &CpuSet) -> CpuPool<'_> {
         CpuPool {
             topology: &self.topology,
             free: &self.allocatable() - assigned,
@@ -76,14 +76,14 @@ impl CpuManager {
 
 impl CpuPool<'_> {
     /// Returns topology hints for the sets of NUMA nodes that have `count` available CPUs.
-    pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Vec<Hint> {
+    pub(crate) fn hints(&self, all_numa_nodes: NumaMask, count: usize) -> Vec<Hint> {
         let nodes_of = |cpus: &CpuSet| cpus.iter().map(|c| self.topology.numa_node(*c)).collect();
         let units = ResourceNumaAffinity {
             all: nodes_of(&self.topology.cpus()),
             free: nodes_of(&self.free),
             reusable: nodes_of(&self.reusable),
         };
-        units.hints(machine, count)
+        units.hints(all_numa_nodes, count)
     }
 
     /// Assigns CPUs to a container, preferring the NUMA nodes of the hint. Later containers can reuse the CPUs of an init container.
@@ -101,9 +101,16 @@ impl CpuPool<'_> {
         let node_of = |cpu: &u32| self.topology.numa_node(*cpu);
         aligned.retain(|cpu| hint.nodes.is_none_or(|n| n.contains(node_of(cpu))));
         let choose = || {
-            let preferred = self.topology.take(&aligned, count.min(aligned.len()))?;
+            let preferred = self
+                .topology
+                .select_cpus(&aligned, count.min(aligned.len()))?;
             let others = &available - &preferred;
-            Some(&preferred | &self.topology.take(&others, count - preferred.len())?)
+            Some(
+                &preferred
+                    | &self
+                        .topology
+                        .select_cpus(&others, count - preferred.len())?,
+            )
         };
         let chosen = choose().ok_or_else(|| {
             let available = available.len();
@@ -128,7 +135,7 @@ mod tests {
     #[test]
     fn whole_cpus_belong_to_one_container_after_the_init_containers() {
         let manager = CpuManager::new(CpuTopology::with_cores(4), 500);
-        let mut pool = manager.pool(&CpuSet::new());
+        let mut pool = manager.pool_for_new_pod(&CpuSet::new());
         let mut assign = |count, is_init| {
             let assigned = pool.assign(count, Hint::default(), is_init);
             assigned.map(|cpus| format_cpuset(&cpus))
@@ -137,6 +144,6 @@ mod tests {
         assert_eq!(assign(2, false).as_deref(), Ok("1-2"));
         let e = assign(2, false).expect_err("too few");
         assert!(e.ends_with("requested=2, available=1"), "{e}");
-        assert_eq!(format_cpuset(&manager.shared(&[1, 2].into())), "0,3");
+        assert_eq!(format_cpuset(&manager.shared_pool(&[1, 2].into())), "0,3");
     }
 }

@@ -10,7 +10,7 @@ const DELAY_MAX: Duration = Duration::from_secs(300);
 const RESET_AFTER: Duration = Duration::from_secs(600);
 
 /// Adds a duration to a time, saturating at the maximum timestamp.
-pub(crate) fn after(time: Timestamp, duration: Duration) -> Timestamp {
+pub(crate) fn saturating_add(time: Timestamp, duration: Duration) -> Timestamp {
     time.checked_add(SignedDuration::try_from(duration).unwrap_or(SignedDuration::MAX))
         .unwrap_or(Timestamp::MAX)
 }
@@ -26,7 +26,7 @@ pub struct CrashBackoff {
 
 impl CrashBackoff {
     fn is_reset(&self, finished_at: Timestamp) -> bool {
-        after(self.restarted_at, RESET_AFTER) < finished_at
+        saturating_add(self.restarted_at, RESET_AFTER) < finished_at
     }
 
     /// The backoff after a restart at `now` of a container that exited at `finished_at`.
@@ -54,7 +54,7 @@ impl CrashBackoff {
     ) -> Timestamp {
         match previous {
             _ if finished_at > now => now,
-            Some(b) if !b.is_reset(finished_at) => after(finished_at, b.delay),
+            Some(b) if !b.is_reset(finished_at) => saturating_add(finished_at, b.delay),
             _ => finished_at,
         }
     }

@@ -127,7 +127,7 @@ impl RuntimeError {
     }
 }
 
-fn failed(call: &'static str, status: &Status) -> RuntimeError {
+fn call_error(call: &'static str, status: &Status) -> RuntimeError {
     RuntimeError::Failed {
         call,
         message: status.message().to_owned(),
@@ -142,7 +142,7 @@ async fn with_timeout<T>(
 ) -> Result<T, RuntimeError> {
     match tokio::time::timeout(timeout, response).await {
         Ok(Ok(r)) => Ok(r.into_inner()),
-        Ok(Err(s)) => Err(failed(call, &s)),
+        Ok(Err(s)) => Err(call_error(call, &s)),
         Err(_) => Err(RuntimeError::Timeout { call }),
     }
 }

@@ -42,7 +42,7 @@ const PLUGIN_RESOURCES_MAX: usize = 256;
 pub(crate) struct Device {
     pub(crate) is_healthy: bool,
     /// The NUMA nodes of the device; empty if the plugin reports none.
-    pub(crate) nodes: NumaMask,
+    pub(crate) numa_nodes: NumaMask,
 }
 
 /// The devices of a resource, by id.
@@ -123,8 +123,12 @@ pub(crate) struct DeviceManager {
 
 impl DeviceManager {
     /// Creates a manager. `previous_resources` are the resources from before the kubelet's restart, whose plugins are expected to register again.
-    pub(crate) fn new(root_dir: &Path, known: BTreeSet<String>, tasks: &Tasks) -> DeviceManager {
-        let resources = known
+    pub(crate) fn new(
+        root_dir: &Path,
+        previous_resources: BTreeSet<String>,
+        tasks: &Tasks,
+    ) -> DeviceManager {
+        let resources = previous_resources
             .into_iter()
             .map(|r| (r, DeviceResource::unregistered()));
         DeviceManager {

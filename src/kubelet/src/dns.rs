@@ -123,7 +123,7 @@ fn apply_limits(config: &mut cri::DnsConfig) -> Vec<String> {
     messages
 }
 
-fn unlimited_config(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
+fn config_before_limits(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
     let mut out = by_policy(pod, node_dns);
     if let Some(pod_config) = &pod.spec.dns_config {
         add_pod_config(&mut out, pod_config);
@@ -133,14 +133,14 @@ fn unlimited_config(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
 
 /// The resolver configuration of a pod.
 pub fn config(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
-    let mut out = unlimited_config(pod, node_dns);
+    let mut out = config_before_limits(pod, node_dns);
     apply_limits(&mut out);
     out
 }
 
 /// Messages for events about entries that exceed the limits and are left out.
 pub fn limit_warnings(pod: &Pod, node_dns: &NodeDns<'_>) -> Vec<String> {
-    apply_limits(&mut unlimited_config(pod, node_dns))
+    apply_limits(&mut config_before_limits(pod, node_dns))
 }
 
 /// The domain of a pod that has a subdomain, as `sub.ns.svc.cluster.local`.
@@ -168,7 +168,7 @@ mod tests {
         clippy::needless_pass_by_value,
         reason = "a json! reads better at the calls"
     )]
-    fn configured(spec: Value) -> cri::DnsConfig {
+    fn config_for_spec(spec: Value) -> cri::DnsConfig {
         let pod: Pod = serde_json::from_value(
             json!({"metadata": {"namespace": "n", "name": "p"}, "spec": spec}),
         )
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn cluster_first_searches_the_namespace_first() {
-        let config = configured(json!({}));
+        let config = config_for_spec(json!({}));
         assert_eq!(config.servers, ["10.96.0.10"]);
         assert_eq!(
             config.searches,
@@ -203,27 +203,27 @@ mod tests {
     #[test]
     fn pods_in_the_host_network_use_the_nodes_resolver_by_default() {
         assert_eq!(
-            configured(json!({"hostNetwork": true})).servers,
+            config_for_spec(json!({"hostNetwork": true})).servers,
             ["192.0.2.1"]
         );
         let with = json!({"hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"});
-        assert_eq!(configured(with).servers, ["10.96.0.10"]);
+        assert_eq!(config_for_spec(with).servers, ["10.96.0.10"]);
         assert_eq!(
-            configured(json!({"dnsPolicy": "Default"})).options,
+            config_for_spec(json!({"dnsPolicy": "Default"})).options,
             ["timeout:2"]
         );
     }
 
     #[test]
     fn a_pods_own_configuration_is_added_and_its_options_win() {
-        let config = configured(
+        let config = config_for_spec(
             json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["192.0.2.9"], "searches": ["a.b"]}}),
         );
         assert_eq!(
             (config.servers.as_slice(), config.searches.as_slice()),
             (&["192.0.2.9".to_owned()][..], &["a.b".to_owned()][..])
         );
-        let config = configured(
+        let config = config_for_spec(
             json!({"dnsConfig": {"options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]}}),
         );
         assert_eq!(config.options, ["ndots:2", "edns0"]);
@@ -231,9 +231,9 @@ mod tests {
 
     #[test]
     fn duplicates_and_entries_beyond_the_limits_are_left_out() {
-        let own = json!({"nameservers": ["10.96.0.10", "192.0.2.2", "192.0.2.3", "192.0.2.4"],
+        let pod_dns_config = json!({"nameservers": ["10.96.0.10", "192.0.2.2", "192.0.2.3", "192.0.2.4"],
                          "searches": ["svc.cluster.local", "a.b"], "options": [{"name": "debug", "value": ""}]});
-        let config = configured(json!({"dnsConfig": own}));
+        let config = config_for_spec(json!({"dnsConfig": pod_dns_config}));
         assert_eq!(config.servers, ["10.96.0.10", "192.0.2.2", "192.0.2.3"]);
         assert_eq!(config.searches[3..], ["example.com", "a.b"]);
         assert_eq!(config.options, ["ndots:5", "debug"]);

@@ -38,8 +38,8 @@ pub fn field_value(pod: &Pod, path: &str, context: &DownwardContext) -> Result<S
         "metadata.name" => metadata.name.clone(),
         "metadata.namespace" => metadata.namespace.clone(),
         "metadata.uid" => metadata.uid.clone(),
-        "metadata.labels" => listing(&metadata.labels),
-        "metadata.annotations" => listing(&metadata.annotations),
+        "metadata.labels" => format_map(&metadata.labels),
+        "metadata.annotations" => format_map(&metadata.annotations),
         "spec.nodeName" => pod.spec.node_name.clone().unwrap_or_default(),
         "spec.serviceAccountName" => pod.spec.service_account_name.clone().unwrap_or_default(),
         "status.hostIP" => context
@@ -64,7 +64,7 @@ fn subscript<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
         .strip_suffix("']")
 }
 
-fn listing(map: &std::collections::BTreeMap<String, String>) -> String {
+fn format_map(map: &std::collections::BTreeMap<String, String>) -> String {
     let mut out = String::new();
     for (k, v) in map {
         // Upstream quotes as Go does. JSON differs only in rare control characters.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::object::text;
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_reconcile::Client;
 use kontiki_reconcile::devices::{
     AllocatedDevice, ExtendedResourceClaimStatus, PodResourceClaim, ResourceClaim,
@@ -99,7 +99,7 @@ impl DraManager {
             };
             for used in &c.resources.claims {
                 let (name, request) = (text(used, &["name"]), text(used, &["request"]));
-                let found = self.devices_for(pod, name, request).unwrap_or_default();
+                let found = self.claim_devices(pod, name, request).unwrap_or_default();
                 let Some((_, devices)) = found.filter(|(_, devices)| !devices.is_empty()) else {
                     continue;
                 };
@@ -125,7 +125,7 @@ impl DraManager {
     /// A claim cannot be read or is not reserved for the pod, or a driver is missing or fails.
     pub(crate) async fn prepare(&self, pod: &Pod) -> Result<(), String> {
         let mut claims = Vec::new();
-        for entry in entries(pod) {
+        for entry in claim_entries(pod) {
             claims.extend(self.reserved_claim(pod, &entry).await?);
         }
         for claim in claims {
@@ -154,7 +154,7 @@ impl DraManager {
             .get(known::resourceclaims(), &metadata.namespace, name);
         let claim: ResourceClaim = claim
             .await
-            .map_err(|e| format!("fetch ResourceClaim {name}: {}", chain(&e)))?;
+            .map_err(|e| format!("fetch ResourceClaim {name}: {}", error_chain(&e)))?;
         entry.check_owner(metadata, &claim.metadata)?;
         if !claim.is_reserved_for(&metadata.uid) {
             return Err(format!(
@@ -163,7 +163,7 @@ impl DraManager {
             ));
         }
         Ok(Some(ClaimRecord {
-            allocated: claim.devices().to_vec(),
+            allocated: claim.allocated_devices().to_vec(),
             namespace: claim.metadata.namespace,
             name: claim.metadata.name,
             uid: claim.metadata.uid,
@@ -179,7 +179,7 @@ impl DraManager {
         for name in claim.drivers() {
             drivers.push((self.drivers.get(&name).await?, name));
         }
-        claim.prepared = self.record(pod_uid, &claim)?;
+        claim.prepared = self.record_claim(pod_uid, &claim)?;
         if claim.prepared.is_none() {
             self.save(pod_uid).await?;
             let mut prepared = Vec::new();
@@ -197,13 +197,13 @@ impl DraManager {
             claim.prepared = Some(prepared);
         }
         claim.is_prepared_since_kubelet_start = true;
-        self.record(pod_uid, &claim)?;
+        self.record_claim(pod_uid, &claim)?;
         self.save(pod_uid).await
     }
 
     /// Adds or replaces a claim of a pod, unless it conflicts with one that is still prepared. Returns the devices if this process
     /// has prepared the claim.
-    fn record(
+    fn record_claim(
         &self,
         pod_uid: &str,
         claim: &ClaimRecord,
@@ -283,7 +283,10 @@ impl DraManager {
         container: &Container,
     ) -> Result<Vec<String>, String> {
         let mut names: Vec<String> = Vec::new();
-        let devices = self.devices_of(pod, container)?.into_values().flatten();
+        let devices = self
+            .container_devices(pod, container)?
+            .into_values()
+            .flatten();
         for name in devices.flat_map(|d| d.cdi_devices) {
             if !names.contains(&name) {
                 names.push(name);
@@ -296,7 +299,7 @@ impl DraManager {
     ///
     /// # Errors
     /// A claim that the container uses is not prepared.
-    pub(crate) fn devices_of(
+    pub(crate) fn container_devices(
         &self,
         pod: &Pod,
         container: &Container,
@@ -311,7 +314,7 @@ impl DraManager {
         // The scheduler can create a claim for a pod's extended resources. That claim is not in `spec.resourceClaims`, so its entry name is
         // empty.
         for (name, request) in declared.chain(extended.map(|m| ("", m.request_name.as_str()))) {
-            if let Some((claim, devices)) = self.devices_for(pod, name, request)? {
+            if let Some((claim, devices)) = self.claim_devices(pod, name, request)? {
                 by_claim.entry(claim).or_default().extend(devices);
             }
         }
@@ -320,13 +323,13 @@ impl DraManager {
 
     /// Returns the name of the claim that an entry of `spec.resourceClaims` refers to, with its devices for one request, or for all if the
     /// request is empty.
-    fn devices_for(
+    fn claim_devices(
         &self,
         pod: &Pod,
         entry: &str,
         request: &str,
     ) -> Result<Option<(String, Vec<PreparedDevice>)>, String> {
-        let entry = entries(pod).into_iter().find(|e| e.name == entry);
+        let entry = claim_entries(pod).into_iter().find(|e| e.name == entry);
         let Some(name) = entry.and_then(|e| e.resource_claim_name) else {
             return Ok(None);
         };
@@ -346,11 +349,11 @@ impl DraManager {
     }
 }
 
-fn entries(pod: &Pod) -> Vec<PodResourceClaim> {
+fn claim_entries(pod: &Pod) -> Vec<PodResourceClaim> {
     let statuses = &pod.status.resource_claim_statuses;
     let mut all = PodResourceClaim::with_statuses(&pod.spec.resource_claims, statuses);
     let extended = pod.status.extended_resource_claim_status.iter();
-    all.extend(extended.map(ExtendedResourceClaimStatus::entry));
+    all.extend(extended.map(ExtendedResourceClaimStatus::to_pod_resource_claim));
     all
 }
 

@@ -215,8 +215,8 @@ pub fn container_variables(
     for e in &container.env {
         let value = match (&e.value, &e.value_from) {
             (Some(v), _) => {
-                let known = |n: &str| values.get(n).or_else(|| services.get(n)).cloned();
-                Some(expand(v, known))
+                let lookup = |n: &str| values.get(n).or_else(|| services.get(n)).cloned();
+                Some(expand(v, lookup))
             }
             (None, Some(source)) => match &source.file_key_ref {
                 Some(r) => file_value(r, volumes)?,

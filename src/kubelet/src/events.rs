@@ -6,12 +6,12 @@ use kontiki_reconcile::events::ObjectRef;
 use crate::pod::Pod;
 
 /// Returns the reference to a pod.
-pub fn pod(pod: &Pod) -> ObjectRef {
+pub fn pod_ref(pod: &Pod) -> ObjectRef {
     ObjectRef::new(known::pods(), &pod.metadata)
 }
 
 /// Returns the reference to a container of a pod.
-pub fn container(p: &Pod, name: &str) -> ObjectRef {
+pub fn container_ref(p: &Pod, name: &str) -> ObjectRef {
     let lists = p.container_lists().into_iter();
     let list = lists
         .filter(|(_, l)| l.iter().any(|c| c.name == name))
@@ -20,6 +20,6 @@ pub fn container(p: &Pod, name: &str) -> ObjectRef {
         .unwrap_or("containers");
     ObjectRef {
         field_path: format!("spec.{list}{{{name}}}"),
-        ..pod(p)
+        ..pod_ref(p)
     }
 }

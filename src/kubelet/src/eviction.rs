@@ -21,10 +21,10 @@ use crate::host_stats::HostStats;
 use crate::image_gc::ImageGc;
 use crate::metrics::SignalLabel;
 use crate::pod::Pod;
-use crate::pod::resources::{memory_request_bytes, pods_cgroup, storage_request_bytes};
+use crate::pod::resources::{kubepods_cgroup, memory_request_bytes, storage_request_bytes};
 use crate::pod_state::{ForcedTermination, StatusReason};
 use crate::pod_workers::PodWorkers;
-use crate::pod_workers::forced::ActivePod;
+use crate::pod_workers::forced_termination::ActivePod;
 
 pub mod local_storage;
 pub mod message;
@@ -37,7 +37,7 @@ use local_storage::Violation;
 use message::ContainerResourceUsage;
 use observe::{NodeSignals, SignalReader};
 use rank::Candidate;
-use tracker::{ThresholdTracker, met};
+use tracker::{ThresholdTracker, thresholds_met};
 use usage::{PodUsageReader, WritableLayerUsage};
 
 /// How often the signals are read.
@@ -46,7 +46,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CLEAN_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The grace period of a pod that must be terminated immediately.
-const GRACE_SECONDS_AT_ONCE: i64 = 1;
+const IMMEDIATE_GRACE_SECONDS: i64 = 1;
 /// The pause between measurements of a pod's local storage, as a multiple of the time that a measurement takes.
 const MEASUREMENT_PAUSE_FACTOR: u32 = 100;
 
@@ -119,7 +119,7 @@ impl EvictionManager {
             cgroups: self.workers.0.cgroups.clone(),
             root_dir: config.root_dir.clone(),
             image_dir: self.images.directory().await,
-            pods_cgroup: pods_cgroup(&config.cgroup_root),
+            pods_cgroup: kubepods_cgroup(&config.cgroup_root),
             pods_memory_bytes: self.workers.0.machine.memory_bytes - config.reserved.memory_bytes,
         };
         let read = tokio::task::spawn_blocking(move || reader.read());
@@ -142,7 +142,7 @@ impl EvictionManager {
         });
         let active = self.workers.active_pods();
         let evicted = self
-            .evict_for_limits(&active, node.has_dedicated_image_fs)
+            .evict_for_local_storage_limits(&active, node.has_dedicated_image_fs)
             .await;
         if !evicted.is_empty() {
             return evicted;
@@ -182,13 +182,13 @@ impl EvictionManager {
         }
         self.workers.remove_dead_containers().await;
         if let Err(e) = self.images.remove_unused().await {
-            let error = kontiki_base::chain(&e);
+            let error = kontiki_base::error_chain(&e);
             tracing::warn!(error, "cannot remove unused images");
         }
         let thresholds = &self.workers.0.config.eviction.thresholds;
         let observations = self.observe().await.observations;
         let must_reclaim = true;
-        met(thresholds, &observations, must_reclaim).is_empty()
+        thresholds_met(thresholds, &observations, must_reclaim).is_empty()
     }
 
     /// Evicts the pod that ranks first for a resource.
@@ -200,15 +200,16 @@ impl EvictionManager {
     ) -> Vec<String> {
         let resource = threshold.signal.resource();
         let config = &self.workers.0.config;
-        let mut meter = self.meter(node.has_dedicated_image_fs);
+        let mut usage_reader = self.usage_reader(node.has_dedicated_image_fs);
         if matches!(resource, StarvedResource::Storage | StarvedResource::Inodes) {
-            meter.layers = WritableLayerUsage::measure(&self.workers.0.runtime, &active).await;
+            usage_reader.layers =
+                WritableLayerUsage::measure(&self.workers.0.runtime, &active).await;
         }
         let signal = threshold.signal;
         let measured = tokio::task::spawn_blocking(move || {
             let candidate = |p: &ActivePod| Candidate {
                 pod: p.pod.clone(),
-                usage: meter.pod(p, signal),
+                usage: usage_reader.pod_usage(p, signal),
                 request: match resource {
                     StarvedResource::Memory => memory_request_bytes(&p.pod),
                     StarvedResource::Storage => storage_request_bytes(&p.pod),
@@ -221,7 +222,8 @@ impl EvictionManager {
             let pod = active
                 .into_iter()
                 .find(|p| Arc::ptr_eq(&p.pod, &first.pod))?;
-            let containers: Vec<ContainerResourceUsage> = meter.containers(&pod, resource);
+            let containers: Vec<ContainerResourceUsage> =
+                usage_reader.container_usages(&pod, resource);
             Some((pod.pod, containers))
         });
         let Some((pod, containers)) = blocking::join(measured).await else {
@@ -229,9 +231,10 @@ impl EvictionManager {
             return Vec::new();
         };
         let observed = node.observations.get(&signal);
-        let observed = observed.map(|o| (threshold.value.of(o.capacity), o.available));
+        let observed =
+            observed.map(|o| (threshold.value.amount_for_capacity(o.capacity), o.available));
         let grace_seconds = if threshold.is_hard() {
-            GRACE_SECONDS_AT_ONCE
+            IMMEDIATE_GRACE_SECONDS
         } else {
             config.eviction.max_pod_grace_seconds
         };
@@ -241,7 +244,7 @@ impl EvictionManager {
         vec![pod.metadata.uid.clone()]
     }
 
-    fn meter(&self, has_dedicated_image_fs: bool) -> PodUsageReader {
+    fn usage_reader(&self, has_dedicated_image_fs: bool) -> PodUsageReader {
         let config = &self.workers.0.config;
         PodUsageReader {
             host: self.host.clone(),
@@ -255,7 +258,7 @@ impl EvictionManager {
     }
 
     /// Evicts the pods that exceed a limit of their own local storage.
-    async fn evict_for_limits(
+    async fn evict_for_local_storage_limits(
         &mut self,
         active: &[ActivePod],
         has_dedicated_image_fs: bool,
@@ -276,16 +279,17 @@ impl EvictionManager {
             if next.is_some_and(|at| *at > started) || active_pod.pod.is_critical() {
                 continue;
             }
-            let mut meter = self.meter(has_dedicated_image_fs);
+            let mut usage_reader = self.usage_reader(has_dedicated_image_fs);
             if crate::pod::resources::storage_limit(&active_pod.pod).is_some() {
                 let sandbox = active_pod.observed.ready_sandbox().map(|s| s.id.clone());
-                meter.layers = WritableLayerUsage::read(&self.workers.0.runtime, sandbox).await;
+                usage_reader.layers =
+                    WritableLayerUsage::read(&self.workers.0.runtime, sandbox).await;
             }
             let active = active_pod.clone();
             let measured = tokio::task::spawn_blocking(move || {
                 local_storage::violation(
                     &active.pod,
-                    &meter.storage(&active),
+                    &usage_reader.storage_usage(&active),
                     has_dedicated_image_fs,
                 )
             });
@@ -299,7 +303,7 @@ impl EvictionManager {
                     &active_pod.pod,
                     signal,
                     message,
-                    GRACE_SECONDS_AT_ONCE,
+                    IMMEDIATE_GRACE_SECONDS,
                     is_disruption,
                 );
                 evicted.push(uid.clone());
@@ -321,7 +325,7 @@ impl EvictionManager {
         self.workers
             .0
             .recorder
-            .warning(events::pod(pod), reason, message.clone());
+            .warning(events::pod_ref(pod), reason, message.clone());
         let label = SignalLabel { eviction_signal };
         self.workers.0.metrics.evictions.get_or_create(&label).inc();
         let status_reason = StatusReason {

@@ -46,7 +46,7 @@ struct Container {
     config: v1::ContainerConfig,
     status: v1::ContainerStatus,
     /// The exit code, and the number of relists that do not show the exit yet.
-    exit: Option<(i32, u32)>,
+    pending_exit: Option<(i32, u32)>,
 }
 
 #[derive(Default)]
@@ -69,7 +69,7 @@ struct RuntimeState {
 #[derive(Clone)]
 pub struct FakeRuntime {
     /// The network of the pods, with a prefix length of 24.
-    pods: Ipv4Addr,
+    pod_subnet: Ipv4Addr,
     state: Arc<Mutex<RuntimeState>>,
     events: broadcast::Sender<containerd::Envelope>,
 }
@@ -95,7 +95,7 @@ fn free_address(
     all.find(|address| !used.contains(address)).unwrap_or(pods)
 }
 
-fn found<T>(entry: Option<T>) -> Result<T, Status> {
+fn or_not_found<T>(entry: Option<T>) -> Result<T, Status> {
     entry.ok_or_else(|| Status::not_found("no such sandbox or container"))
 }
 
@@ -119,7 +119,7 @@ impl FakeRuntime {
     /// An empty runtime that is not served yet.
     pub(crate) fn new(pods: Ipv4Addr) -> FakeRuntime {
         FakeRuntime {
-            pods,
+            pod_subnet: pods,
             state: Arc::default(),
             events: broadcast::Sender::new(1024),
         }
@@ -136,7 +136,7 @@ impl FakeRuntime {
     }
 
     /// The configurations of all containers, the oldest first.
-    pub fn configs(&self) -> Vec<v1::ContainerConfig> {
+    pub fn container_configs(&self) -> Vec<v1::ContainerConfig> {
         let state = self.state.lock();
         state
             .containers
@@ -161,17 +161,17 @@ impl FakeRuntime {
     }
 
     /// The handlers of all created sandboxes.
-    pub fn handlers(&self) -> Vec<String> {
+    pub fn sandbox_runtime_handlers(&self) -> Vec<String> {
         self.state.lock().handlers.clone()
     }
 
     /// The resources of all `UpdateContainerResources` calls.
-    pub fn updates(&self) -> Vec<v1::LinuxContainerResources> {
+    pub fn resource_updates(&self) -> Vec<v1::LinuxContainerResources> {
         self.state.lock().updates.clone()
     }
 
     /// The number of snapshot views.
-    pub fn views(&self) -> usize {
+    pub fn image_view_count(&self) -> usize {
         self.state.lock().views.len()
     }
 
@@ -199,13 +199,13 @@ impl FakeRuntime {
 }
 
 impl RuntimeState {
-    fn id(&mut self, kind: &str) -> String {
+    fn next_id(&mut self, kind: &str) -> String {
         self.serial += 1;
         format!("{kind}{:04}", self.serial)
     }
 
     fn check_ready(&self, sandbox_id: &str) -> Result<(), Status> {
-        let (sandbox, _) = found(self.sandboxes.get(sandbox_id))?;
+        let (sandbox, _) = or_not_found(self.sandboxes.get(sandbox_id))?;
         if sandbox.state() != v1::PodSandboxState::SandboxReady {
             return Err(Status::unknown("the sandbox is not running"));
         }
@@ -214,21 +214,21 @@ impl RuntimeState {
 
     /// Stops a sandbox and kills its containers.
     fn stop_sandbox(&mut self, id: &str) -> Result<(), Status> {
-        let (sandbox, _) = found(self.sandboxes.get_mut(id))?;
+        let (sandbox, _) = or_not_found(self.sandboxes.get_mut(id))?;
         sandbox.set_state(v1::PodSandboxState::SandboxNotready);
         for c in self.containers.values_mut().filter(|c| c.sandbox_id == id) {
             // 137 is the exit code after SIGKILL.
-            let code = c.exit.map_or(137, |(code, _)| code);
-            c.exit = Some((code, 0));
+            let code = c.pending_exit.map_or(137, |(code, _)| code);
+            c.pending_exit = Some((code, 0));
         }
-        self.age_exits();
+        self.advance_pending_exits();
         Ok(())
     }
 
     /// Counts a relist for the containers that have exited.
-    fn age_exits(&mut self) {
+    fn advance_pending_exits(&mut self) {
         for c in self.containers.values_mut() {
-            match &mut c.exit {
+            match &mut c.pending_exit {
                 Some((code, 0)) if c.status.state() == v1::ContainerState::ContainerRunning => {
                     c.status.exit_code = *code;
                     c.status.finished_at = now();
@@ -258,7 +258,7 @@ impl RuntimeService for FakeRuntime {
             return Err(Status::unknown("failed to reserve sandbox name"));
         }
         state.handlers.push(request.runtime_handler);
-        let id = state.id("sandbox");
+        let id = state.next_id("sandbox");
         let sandbox = v1::PodSandbox {
             id: id.clone(),
             metadata: config.metadata,
@@ -267,7 +267,7 @@ impl RuntimeService for FakeRuntime {
             labels: config.labels,
         };
         self.send_change("/containers/create", &id);
-        let address = free_address(self.pods, &state.sandboxes);
+        let address = free_address(self.pod_subnet, &state.sandboxes);
         state.sandboxes.insert(id.clone(), (sandbox, address));
         Ok(Response::new(v1::RunPodSandboxResponse {
             pod_sandbox_id: id,
@@ -301,7 +301,8 @@ impl RuntimeService for FakeRuntime {
         request: Request<v1::PodSandboxStatusRequest>,
     ) -> Result<Response<v1::PodSandboxStatusResponse>, Status> {
         let state = self.state.lock();
-        let (sandbox, address) = found(state.sandboxes.get(&request.into_inner().pod_sandbox_id))?;
+        let (sandbox, address) =
+            or_not_found(state.sandboxes.get(&request.into_inner().pod_sandbox_id))?;
         let network = v1::PodSandboxNetworkStatus {
             ip: address.to_string(),
             additional_ips: Vec::new(),
@@ -345,7 +346,7 @@ impl RuntimeService for FakeRuntime {
         if state.containers.values().any(has_name) {
             return Err(Status::unknown("failed to reserve container name"));
         }
-        let id = state.id("container");
+        let id = state.next_id("container");
         let status = v1::ContainerStatus {
             id: id.clone(),
             metadata: config.metadata.clone(),
@@ -361,7 +362,7 @@ impl RuntimeService for FakeRuntime {
             sandbox_id: request.pod_sandbox_id,
             config,
             status,
-            exit: None,
+            pending_exit: None,
         };
         state.containers.insert(id.clone(), container);
         Ok(Response::new(v1::CreateContainerResponse {
@@ -376,12 +377,12 @@ impl RuntimeService for FakeRuntime {
         let id = request.into_inner().container_id;
         self.send_change("/tasks/start", &id);
         let mut state = self.state.lock();
-        state.check_ready(&found(state.containers.get(&id))?.sandbox_id)?;
-        let container = found(state.containers.get_mut(&id))?;
+        state.check_ready(&or_not_found(state.containers.get(&id))?.sandbox_id)?;
+        let container = or_not_found(state.containers.get_mut(&id))?;
         if container.status.state() != v1::ContainerState::ContainerCreated {
             return Err(Status::unknown("the container was started before"));
         }
-        container.exit = None;
+        container.pending_exit = None;
         container.status.started_at = now();
         container
             .status
@@ -397,7 +398,7 @@ impl RuntimeService for FakeRuntime {
                     .set_state(v1::ContainerState::ContainerExited);
                 return Err(Status::unknown("the exit code is no number"));
             };
-            container.exit = Some((code, RELISTS_BEFORE_EXIT));
+            container.pending_exit = Some((code, RELISTS_BEFORE_EXIT));
             self.send_exit(&id);
         }
         Ok(Response::new(v1::StartContainerResponse {}))
@@ -410,10 +411,10 @@ impl RuntimeService for FakeRuntime {
         let id = request.into_inner().container_id;
         self.send_exit(&id);
         let mut state = self.state.lock();
-        found(state.containers.get_mut(&id))?
-            .exit
+        or_not_found(state.containers.get_mut(&id))?
+            .pending_exit
             .get_or_insert((137, 0));
-        state.age_exits();
+        state.advance_pending_exits();
         Ok(Response::new(v1::StopContainerResponse {}))
     }
 
@@ -434,7 +435,7 @@ impl RuntimeService for FakeRuntime {
         let filter = request.into_inner().filter;
         let mut state = self.state.lock();
         if filter.is_none() {
-            state.age_exits();
+            state.advance_pending_exits();
         }
         let selector = filter.unwrap_or_default().label_selector;
         let all = state.containers.values();
@@ -460,7 +461,7 @@ impl RuntimeService for FakeRuntime {
         request: Request<v1::ContainerStatusRequest>,
     ) -> Result<Response<v1::ContainerStatusResponse>, Status> {
         let state = self.state.lock();
-        let container = found(state.containers.get(&request.into_inner().container_id))?;
+        let container = or_not_found(state.containers.get(&request.into_inner().container_id))?;
         Ok(Response::new(v1::ContainerStatusResponse {
             status: Some(container.status.clone()),
         }))
@@ -472,7 +473,7 @@ impl RuntimeService for FakeRuntime {
     ) -> Result<Response<v1::UpdateContainerResourcesResponse>, Status> {
         let request = request.into_inner();
         let mut state = self.state.lock();
-        found(state.containers.get(&request.container_id))?;
+        or_not_found(state.containers.get(&request.container_id))?;
         state.updates.push(request.linux.unwrap_or_default());
         Ok(Response::new(v1::UpdateContainerResourcesResponse {}))
     }
@@ -518,8 +519,8 @@ impl RuntimeService for FakeRuntime {
         request: Request<v1::ExecSyncRequest>,
     ) -> Result<Response<v1::ExecSyncResponse>, Status> {
         let state = self.state.lock();
-        let container = found(state.containers.get(&request.into_inner().container_id))?;
-        if container.exit.is_some() {
+        let container = or_not_found(state.containers.get(&request.into_inner().container_id))?;
+        if container.pending_exit.is_some() {
             return Err(Status::unknown("the container is not running"));
         }
         Ok(Response::new(v1::ExecSyncResponse::default()))

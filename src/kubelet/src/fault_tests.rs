@@ -74,9 +74,10 @@ impl Scenario {
         let choice = random.random_range(0..100);
         let description = match choice {
             0..35 if all.len() < PODS_MAX => {
-                let pod = node
-                    .api
-                    .put(known::pods(), pods::draw(&format!("p{number}"), random));
+                let pod = node.api.put(
+                    known::pods(),
+                    pods::random_pod(&format!("p{number}"), random),
+                );
                 format!("create {}", name(&pod))
             }
             35..50 => {

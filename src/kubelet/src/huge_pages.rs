@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use kontiki_api::Quantity;
-use kontiki_api::resource_list::HUGE_PAGES;
+use kontiki_api::resource_list::HUGE_PAGES_PREFIX;
 use kontiki_host::cgroups::huge_page_size_name;
 
 use crate::cri::v1 as cri;
@@ -23,7 +23,7 @@ pub struct HugePagePools(pub(crate) BTreeMap<i64, i64>);
 
 /// The name of the resource for pages of a size, as in `hugepages-2Mi`.
 pub(crate) fn resource_name(page_bytes: i64) -> String {
-    format!("{HUGE_PAGES}{}", Quantity::from_bytes(page_bytes))
+    format!("{HUGE_PAGES_PREFIX}{}", Quantity::from_bytes(page_bytes))
 }
 
 fn page_bytes(size: &str) -> Option<i64> {
@@ -40,7 +40,7 @@ fn resources_of(pod: &Pod) -> impl Iterator<Item = &Resources> {
 pub(crate) fn requests(pod: &Pod) -> BTreeMap<i64, i64> {
     let names: BTreeSet<&String> = resources_of(pod).flat_map(|r| r.limits.keys()).collect();
     let requests = names.into_iter().filter_map(|name| {
-        let page_bytes = page_bytes(name.strip_prefix(HUGE_PAGES)?)?;
+        let page_bytes = page_bytes(name.strip_prefix(HUGE_PAGES_PREFIX)?)?;
         Some((page_bytes, pod_request(pod, name, Quantity::units)))
     });
     requests.collect()
@@ -116,8 +116,9 @@ impl HugePagePools {
         container: &Container,
     ) -> Vec<cri::HugepageLimit> {
         let limit_in = |resources: &Resources, size: i64| {
-            let has_size =
-                |name: &str| name.strip_prefix(HUGE_PAGES).and_then(page_bytes) == Some(size);
+            let has_size = |name: &str| {
+                name.strip_prefix(HUGE_PAGES_PREFIX).and_then(page_bytes) == Some(size)
+            };
             let (_, limit) = resources.limits.iter().find(|(name, _)| has_size(name))?;
             Some(limit.quantity().units().unsigned_abs())
         };
@@ -158,8 +159,8 @@ mod tests {
         }
         let pools = HugePagePools::detect(dir.path());
         assert_eq!(pools.total_bytes(), 1034 * MIB);
-        let of = |amount: &str| json!({"hugepages-2Mi": amount});
-        let pod = pod(&[of("4Mi"), of("2Mi"), json!({})]);
+        let limit_2mi = |amount: &str| json!({"hugepages-2Mi": amount});
+        let pod = pod(&[limit_2mi("4Mi"), limit_2mi("2Mi"), json!({})]);
         assert_eq!(
             pools.pod_limits(&pod),
             [(2 << 20, 6 << 20), (1 << 30, 0)].into()

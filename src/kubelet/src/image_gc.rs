@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use kontiki_reconcile::events::{EventRecorder, ObjectRef};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -40,7 +40,7 @@ struct UnusedImage {
 }
 
 /// Whether a name in a pod's spec, such as `nginx:1`, can mean this image, such as `docker.io/library/nginx:1`.
-fn is_named(image: &cri::Image, name: &str) -> bool {
+fn matches_image_name(image: &cri::Image, name: &str) -> bool {
     let last = name.rsplit('/').next().unwrap_or(name);
     let with_tag = if last.contains([':', '@']) {
         name.to_owned()
@@ -86,7 +86,9 @@ fn unused_images(
         });
         let is_used = image.pinned
             || used_ids.contains(&image.id)
-            || used_names.iter().any(|name| is_named(image, name));
+            || used_names
+                .iter()
+                .any(|name| matches_image_name(image, name));
         if is_used {
             record.last_used = Some(now);
         } else if now.duration_since(record.first_seen) >= min_age {
@@ -107,8 +109,8 @@ fn excess_bytes(config: &ImageGcConfig, fs: &FileSystemStats) -> Option<u64> {
     let share = |percent: u64| fs.capacity_bytes / 100 * percent;
     let is_full = fs.capacity_bytes > 0
         && available <= share(100 - u64::from(config.high_threshold_percent.min(100)));
-    let wanted = share(100 - u64::from(config.low_threshold_percent.min(100)));
-    is_full.then(|| wanted.saturating_sub(available))
+    let target_available_bytes = share(100 - u64::from(config.low_threshold_percent.min(100)));
+    is_full.then(|| target_available_bytes.saturating_sub(available))
 }
 
 /// The collector. Clones share its records.
@@ -202,7 +204,10 @@ impl ImageGc {
     async fn collect(&self) -> Result<(), String> {
         let inner = &self.0;
         // The records have to be current when space is needed, so images are listed each time.
-        let unused = self.unused().await.map_err(|e| chain(&e))?;
+        let unused = self
+            .list_unused_images()
+            .await
+            .map_err(|e| error_chain(&e))?;
         let directory = self.directory().await;
         let directory = directory.ok_or("the runtime does not report its file system")?;
         let fs = inner.host.file_system(&directory).unwrap_or_default();
@@ -233,12 +238,12 @@ impl ImageGc {
     /// # Errors
     /// The runtime does not list its images.
     pub(crate) async fn remove_unused(&self) -> Result<(), RuntimeError> {
-        let unused = self.unused().await?;
+        let unused = self.list_unused_images().await?;
         self.remove(unused, u64::MAX).await;
         Ok(())
     }
 
-    async fn unused(&self) -> Result<Vec<UnusedImage>, RuntimeError> {
+    async fn list_unused_images(&self) -> Result<Vec<UnusedImage>, RuntimeError> {
         let inner = &self.0;
         let images = inner.runtime.list_images(cri::ListImagesRequest::default());
         let containers = inner
@@ -295,7 +300,7 @@ impl ImageGc {
                 Err(e) => {
                     tracing::warn!(
                         image = image.id,
-                        error = chain(&e),
+                        error = error_chain(&e),
                         "cannot remove an unused image"
                     );
                 }
@@ -345,23 +350,26 @@ mod tests {
         let min_age = Duration::from_secs(120);
         let start = Instant::now();
         let mut records = ImageRecords::new();
-        let mut at = |seconds, ids: &[&str], names: &[&str]| -> Vec<String> {
+        let mut unused_at = |seconds, ids: &[&str], names: &[&str]| -> Vec<String> {
             let ids = ids.iter().map(|i| (*i).to_owned()).collect();
             let names = names.iter().copied().collect();
             let now = start + Duration::from_secs(seconds);
             let all = unused_images(&mut records, &images, &ids, &names, min_age, now);
             all.into_iter().map(|i| i.id).collect()
         };
-        assert!(at(0, &["b"], &["a:1"]).is_empty(), "all are new");
-        assert_eq!(at(130, &["b"], &["example.com/c"]), ["d", "a"]);
-        assert_eq!(at(140, &[], &["x@sha256:a"]), ["d", "b", "c"]);
+        assert!(unused_at(0, &["b"], &["a:1"]).is_empty(), "all are new");
+        assert_eq!(unused_at(130, &["b"], &["example.com/c"]), ["d", "a"]);
+        assert_eq!(unused_at(140, &[], &["x@sha256:a"]), ["d", "b", "c"]);
     }
 
     #[test]
-    fn a_name_without_a_registry_means_any() {
+    fn a_name_without_a_registry_matches_any_registry() {
         let i = image("a", "docker.io/library/busybox:latest");
-        assert!(is_named(&i, "busybox") && is_named(&i, "docker.io/library/busybox:latest"));
-        assert!(!is_named(&i, "box") && !is_named(&i, "busybox:1"));
+        assert!(
+            matches_image_name(&i, "busybox")
+                && matches_image_name(&i, "docker.io/library/busybox:latest")
+        );
+        assert!(!matches_image_name(&i, "box") && !matches_image_name(&i, "busybox:1"));
     }
 
     #[test]

@@ -17,9 +17,11 @@ pub const CONTAINER_NAME_LABEL: &str = "io.kubernetes.container.name";
 /// The hash of the fields whose change requires a new container.
 pub const HASH_ANNOTATION: &str = "io.kubernetes.container.hash";
 /// The path of the termination message in the container.
-pub const MESSAGE_PATH_ANNOTATION: &str = "io.kubernetes.container.terminationMessagePath";
+pub const TERMINATION_MESSAGE_PATH_ANNOTATION: &str =
+    "io.kubernetes.container.terminationMessagePath";
 /// `File` or `FallbackToLogsOnError`.
-pub const MESSAGE_POLICY_ANNOTATION: &str = "io.kubernetes.container.terminationMessagePolicy";
+pub const TERMINATION_MESSAGE_POLICY_ANNOTATION: &str =
+    "io.kubernetes.container.terminationMessagePolicy";
 /// How many containers of this name the pod had before.
 pub const RESTART_COUNT_ANNOTATION: &str = "io.kubernetes.container.restartCount";
 /// How often the restart rule `RestartAllContainers` had restarted the pod before this container was created; absent for 0. Upstream has no

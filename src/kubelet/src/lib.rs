@@ -27,7 +27,7 @@ mod cpu_manager;
 pub mod crash_backoff;
 pub mod cri;
 mod device_manager;
-mod dir_changes;
+mod dir_watcher;
 pub mod dns;
 pub mod downward_api;
 mod dra;
@@ -49,6 +49,7 @@ pub mod images;
 pub mod labels;
 mod local_volumes;
 pub mod logs;
+mod lost_containers;
 pub mod machine_info;
 mod memory_manager;
 pub mod metrics;
@@ -87,7 +88,6 @@ pub mod termination_message;
 mod testing;
 mod topology_manager;
 mod user_namespaces;
-mod vanished;
 pub mod volumes;
 
 pub use config::{Config, ReservedResources};
@@ -136,11 +136,11 @@ pub enum Error {
 }
 
 /// Sets the SELinux label that lets plugins in unprivileged containers create their sockets.
-fn share_plugin_dirs(root_dir: &std::path::Path) {
+fn relabel_plugin_dirs(root_dir: &std::path::Path) {
     for name in ["plugins", "plugins_registry", device_manager::DIR] {
         let dir = root_dir.join(name);
         let shared = std::fs::create_dir_all(&dir)
-            .and_then(|()| kontiki_host::selinux::share_with_containers(&dir));
+            .and_then(|()| kontiki_host::selinux::set_shared_container_label(&dir));
         if let Err(error) = shared {
             tracing::warn!(dir = %dir.display(), %error, "cannot set the SELinux label; only privileged plugins will work");
         }
@@ -148,7 +148,7 @@ fn share_plugin_dirs(root_dir: &std::path::Path) {
 }
 
 /// Starts image garbage collection and the eviction manager.
-fn protect_node(workers: &PodWorkers, host: Arc<dyn HostStats>, tasks: &Tasks) {
+fn start_image_gc_and_eviction(workers: &PodWorkers, host: Arc<dyn HostStats>, tasks: &Tasks) {
     let inner = &workers.0;
     let images = ImageGc::new(
         &inner.config,
@@ -217,20 +217,20 @@ impl Kubelet {
         }
         if let Some(path) = config.static_pods_path.as_ref().filter(|p| !p.exists()) {
             // The directory is private, because a static pod in it can have full privileges on the node.
-            kontiki_base::private::create_dir(path).map_err(|source| Error::Directory {
+            kontiki_base::private_dir::create_dir(path).map_err(|source| Error::Directory {
                 path: path.clone(),
                 source,
             })?;
         }
         let machine = machine_info::MachineInfo::detect(&config.root_dir);
         if machine.has_selinux {
-            share_plugin_dirs(&config.root_dir);
+            relabel_plugin_dirs(&config.root_dir);
         }
         resource_manager::check(&config, &machine).map_err(Error::Assignments)?;
         let workers = PodWorkers::new(config, &api, host.mounts, host.cgroups, metrics, tasks);
         workers.enforce_node_allocatable();
         let inner = &workers.0;
-        if inner.config.memory.fails_with_swap && inner.machine.swap_bytes > 0 {
+        if inner.config.memory.fail_swap_on && inner.machine.swap_bytes > 0 {
             return Err(Error::SwapOn);
         }
         let lister: Arc<dyn pod::PodLister> = Arc::new(inner.pods.clone());
@@ -256,11 +256,11 @@ impl Kubelet {
         let plugin_handlers = vec![
             inner.volumes.csi_handler(),
             inner.dra.drivers.clone(),
-            inner.assignments.devices.plugin_handler(),
+            inner.resource_manager.device_manager.plugin_handler(),
         ];
         plugin_watcher::start(&inner.config.root_dir, plugin_handlers, tasks);
         workers.run(&api);
-        protect_node(&workers, host, tasks);
+        start_image_gc_and_eviction(&workers, host, tasks);
         let node = NodeContext {
             config: inner.config.clone(),
             machine: inner.machine.clone(),
@@ -269,7 +269,7 @@ impl Kubelet {
             recorder: inner.recorder.clone(),
             clock: inner.clock.clone(),
             health: inner.health.clone(),
-            devices: inner.assignments.devices.clone(),
+            devices: inner.resource_manager.device_manager.clone(),
         };
         node_status::start(node.clone(), address.port(), tasks);
         let (root, disk) = (

@@ -16,10 +16,10 @@ use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
-    COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DIRECTORY, DISCARD_REQUESTS,
-    DISCARD_RESULTS, annotation, entries, names,
+    COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DIRECTORY_ANNOTATION, DISCARD_REQUESTS,
+    DISCARD_RESULTS, encode_entries, parse_entries, parse_names,
 };
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use kontiki_host::cgroups::Cgroups;
 use kontiki_host::reflink::reflink_tree;
 use kontiki_reconcile::{
@@ -77,10 +77,10 @@ pub(crate) fn start(
         cgroups,
         copy_tree: Box::new(reflink_tree),
     };
-    follow(config, directories, client, tasks);
+    watch_requests(config, directories, client, tasks);
 }
 
-fn follow(config: &Config, directories: Directories, client: Client, tasks: &Tasks) {
+fn watch_requests(config: &Config, directories: Directories, client: Client, tasks: &Tasks) {
     directories.thaw();
     let node: Informer<NodeAnnotations> = Informer::default();
     let queue: WorkQueue<String> = WorkQueue::default();
@@ -113,7 +113,7 @@ impl Reconciler<String> for LocalVolumeRequests {
         };
         let annotations = &node.metadata.annotations;
         // Copies are handled first, because their sources may be among the directories to delete.
-        let copies: BTreeMap<String, CopyRequest> = entries(annotations.get(COPY_REQUESTS));
+        let copies: BTreeMap<String, CopyRequest> = parse_entries(annotations.get(COPY_REQUESTS));
         self.failures
             .lock()
             .retain(|target, _| copies.contains_key(target));
@@ -124,11 +124,11 @@ impl Reconciler<String> for LocalVolumeRequests {
         }
         let mut is_complete = copied.values().all(|r| *r == CopyResult::Done);
         let mut removed = Vec::new();
-        for directory in names(annotations.get(DISCARD_REQUESTS)) {
-            match self.on_disk(directory, Directories::remove).await {
+        for directory in parse_names(annotations.get(DISCARD_REQUESTS)) {
+            match self.run_blocking(directory, Directories::remove).await {
                 Ok(()) => removed.push(directory),
                 Err(e) => {
-                    let error = chain(&e);
+                    let error = error_chain(&e);
                     tracing::warn!(
                         directory,
                         error,
@@ -138,22 +138,23 @@ impl Reconciler<String> for LocalVolumeRequests {
                 }
             }
         }
-        let answers = BTreeMap::from([
+        let result_annotations = BTreeMap::from([
             (
-                DIRECTORY,
+                DIRECTORY_ANNOTATION,
                 Some(self.directories.root.to_string_lossy().into_owned()),
             ),
             (
                 DISCARD_RESULTS,
                 (!removed.is_empty()).then(|| removed.join(",")),
             ),
-            (COPY_RESULTS, annotation(&copied)),
+            (COPY_RESULTS, encode_entries(&copied)),
         ]);
-        if answers
+        if result_annotations
             .iter()
             .any(|(key, value)| annotations.get(*key) != value.as_ref())
         {
-            let patch = json!({"metadata": {"uid": node.metadata.uid, "annotations": answers}});
+            let patch =
+                json!({"metadata": {"uid": node.metadata.uid, "annotations": result_annotations}});
             let node_key = ("", name.as_str());
             let written = self
                 .client
@@ -170,7 +171,7 @@ impl Reconciler<String> for LocalVolumeRequests {
 
 impl LocalVolumeRequests {
     /// Runs blocking file work outside the async runtime.
-    async fn on_disk<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         name: &str,
         work: impl FnOnce(&Directories, &str) -> T + Send + 'static,
@@ -182,7 +183,7 @@ impl LocalVolumeRequests {
 
     /// Creates a copy unless it exists, or has failed recently.
     async fn ensure_copy(&self, node: &str, target: &str, request: CopyRequest) -> CopyResult {
-        if self.on_disk(target, Directories::exists).await {
+        if self.run_blocking(target, Directories::exists).await {
             return CopyResult::Done;
         }
         let failure = self.failures.lock().get(target).cloned();
@@ -193,10 +194,13 @@ impl LocalVolumeRequests {
             tracing::info!(directory = target, "copied a local volume or snapshot");
             return CopyResult::Done;
         };
-        if let Err(e) = self.on_disk(target, Directories::abandon).await {
+        if let Err(e) = self
+            .run_blocking(target, Directories::remove_unfinished)
+            .await
+        {
             tracing::warn!(
                 directory = target,
-                error = chain(&e),
+                error = error_chain(&e),
                 "cannot remove an unfinished copy"
             );
         }
@@ -204,7 +208,7 @@ impl LocalVolumeRequests {
             CopyError::NoSource(_) | CopyError::Pods(_) | CopyError::PodStarted => RETRY_DELAY,
             _ => COPY_RETRY_DELAY,
         };
-        let message = chain(&e);
+        let message = error_chain(&e);
         let failure = (message.clone(), Instant::now() + delay);
         self.failures.lock().insert(target.to_owned(), failure);
         CopyResult::Failed(message)
@@ -212,24 +216,24 @@ impl LocalVolumeRequests {
 
     async fn copy(&self, node: &str, target: &str, request: CopyRequest) -> Result<(), CopyError> {
         let claim = request.claim.clone();
-        let users = self.cgroups_of(node, claim.as_ref()).await?;
+        let users = self.cgroups_using_claim(node, claim.as_ref()).await?;
         let copy = move |d: &Directories, name: &str| d.copy(name, &request, &users);
-        let frozen = self.on_disk(target, copy).await?;
-        let users = self.cgroups_of(node, claim.as_ref()).await?;
+        let frozen = self.run_blocking(target, copy).await?;
+        let users = self.cgroups_using_claim(node, claim.as_ref()).await?;
         if self
             .directories
-            .running(&users)
+            .unfrozen_cgroups(&users)
             .iter()
             .any(|g| !frozen.contains(g))
         {
             return Err(CopyError::PodStarted);
         }
-        self.on_disk(target, Directories::finish).await
+        self.run_blocking(target, Directories::finish_copy).await
     }
 
     /// Returns the cgroups of the node's pods that use a claim. The pods are listed from the API server, because a kubelet that has just
     /// started does not know them yet.
-    async fn cgroups_of(
+    async fn cgroups_using_claim(
         &self,
         node: &str,
         claim: Option<&(String, String)>,

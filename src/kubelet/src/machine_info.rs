@@ -45,7 +45,7 @@ pub struct MachineInfo {
     pub thermal_throttle_paths: Vec<String>,
 }
 
-fn line(path: &str) -> String {
+fn read_trimmed(path: &str) -> String {
     std::fs::read_to_string(path)
         .unwrap_or_default()
         .trim()
@@ -61,8 +61,8 @@ impl MachineInfo {
             .unwrap_or(Path::new("/"));
         let disk =
             rustix::fs::statvfs(existing).map_or(0, |s| s.f_blocks.saturating_mul(s.f_frsize));
-        let meminfo = line("/proc/meminfo");
-        let release = line("/etc/os-release");
+        let meminfo = read_trimmed("/proc/meminfo");
+        let release = read_trimmed("/etc/os-release");
         let pretty = release
             .lines()
             .find_map(|l| l.strip_prefix("PRETTY_NAME="))
@@ -73,16 +73,16 @@ impl MachineInfo {
             memory_bytes: memory_bytes(&meminfo, "MemTotal:"),
             swap_bytes: memory_bytes(&meminfo, "SwapTotal:"),
             huge_pages: HugePagePools::detect(Path::new("/sys/kernel/mm/hugepages")),
-            has_apparmor: line("/sys/module/apparmor/parameters/enabled") == "Y",
+            has_apparmor: read_trimmed("/sys/module/apparmor/parameters/enabled") == "Y",
             has_selinux: kontiki_host::selinux::is_enabled(),
             disk_bytes: i64::try_from(disk).unwrap_or(i64::MAX),
             pids_max: KernelStats.processes().max,
             architecture: architecture(),
-            kernel: line("/proc/sys/kernel/osrelease"),
+            kernel: read_trimmed("/proc/sys/kernel/osrelease"),
             os_image: pretty.trim_matches('"').to_owned(),
-            machine_id: line("/etc/machine-id"),
-            system_uuid: line("/sys/class/dmi/id/product_uuid"),
-            boot_id: line("/proc/sys/kernel/random/boot_id"),
+            machine_id: read_trimmed("/etc/machine-id"),
+            system_uuid: read_trimmed("/sys/class/dmi/id/product_uuid"),
+            boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),
             thermal_throttle_paths: thermal_throttle_paths(Path::new("/sys/devices/system/cpu")),
         }
     }

@@ -38,7 +38,7 @@ pub(crate) fn numa_bound_bytes(pod: &Pod, container: &Container) -> i64 {
 }
 
 /// Lists the directory entries named `<prefix><number><suffix>`, with their numbers.
-fn numbered(dir: &Path, prefix: &str, suffix: &str) -> Vec<(u32, std::path::PathBuf)> {
+fn numbered_entries(dir: &Path, prefix: &str, suffix: &str) -> Vec<(u32, std::path::PathBuf)> {
     let number = |name: &str| {
         name.strip_prefix(prefix)?
             .strip_suffix(suffix)?
@@ -61,13 +61,13 @@ pub(crate) fn detect(dir: &Path, machine_bytes: i64) -> NodeMemory {
     };
     let bytes = |node: &Path| {
         let total_kib = number_after(&node.join("meminfo"), "MemTotal:").unwrap_or(0);
-        let sizes = numbered(&node.join("hugepages"), "hugepages-", "kB");
+        let sizes = numbered_entries(&node.join("hugepages"), "hugepages-", "kB");
         let huge_kib = sizes.iter().map(|(kib, dir)| {
             i64::from(*kib) * number_after(&dir.join("nr_hugepages"), "").unwrap_or(0)
         });
         (total_kib - huge_kib.sum::<i64>()) * 1024
     };
-    let nodes = numbered(dir, "node", "");
+    let nodes = numbered_entries(dir, "node", "");
     if nodes.is_empty() {
         return NodeMemory::from([(0, machine_bytes)]);
     }
@@ -126,15 +126,15 @@ impl MemoryPool<'_> {
         hint: Hint,
         is_init: bool,
     ) -> Result<MemoryBlock, String> {
-        let wanted = hint.nodes.unwrap_or_default();
+        let hinted_nodes = hint.nodes.unwrap_or_default();
         let all = self.hints(bytes).into_iter();
         let best = all
             .filter_map(|h| Some((h.nodes?, h.is_preferred)))
-            .filter(|(nodes, _)| nodes.contains(wanted))
+            .filter(|(nodes, _)| nodes.contains(hinted_nodes))
             .min_by_key(|(nodes, _)| (nodes.count(), *nodes));
         let nodes = match (best, hint.nodes) {
             (Some((nodes, is_preferred)), _)
-                if is_preferred || !hint.is_preferred || nodes == wanted =>
+                if is_preferred || !hint.is_preferred || nodes == hinted_nodes =>
             {
                 Ok(nodes)
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kontiki_api::taints::{NO_SCHEDULE, Taint, tolerated};
+use kontiki_api::taints::{NO_SCHEDULE, Taint, is_tolerated};
 use tokio::sync::watch;
 
 use crate::config::threshold::Pressure;
@@ -42,7 +42,7 @@ impl NodeHealth {
             ..Taint::default()
         };
         let is_accepted = self.pressure.iter().eq([&Pressure::Memory])
-            && (Qos::of(pod) != Qos::BestEffort || tolerated(&pod.spec.tolerations, &taint));
+            && (Qos::of(pod) != Qos::BestEffort || is_tolerated(&pod.spec.tolerations, &taint));
         if is_accepted {
             return None;
         }

@@ -3,7 +3,7 @@
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::micro_time_text;
-use kontiki_base::{Backoff, Tasks, chain};
+use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_reconcile::{CallError, PatchKind};
 use serde::Deserialize;
 use serde_json::json;
@@ -39,7 +39,7 @@ async fn renew_periodically(node: &NodeContext) {
                 tokio::time::sleep(node.config.lease_renew_interval).await;
             }
             Err(e) => {
-                tracing::debug!(error = chain(&e), "cannot renew the node's lease");
+                tracing::debug!(error = error_chain(&e), "cannot renew the node's lease");
                 tokio::time::sleep(backoff.next_delay()).await;
             }
         }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::config::ShutdownGroup;
 use crate::pod_state::{ForcedTermination, StatusReason};
 use crate::pod_workers::PodWorkers;
-use crate::pod_workers::forced::ActivePod;
+use crate::pod_workers::forced_termination::ActivePod;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_belongs_to_the_highest_group_that_it_reaches() {
+    fn a_pod_belongs_to_the_highest_group_not_above_its_priority() {
         let pod = |priority: i64| ActivePod {
             pod: Arc::new(
                 serde_json::from_value(json!({"spec": {"priority": priority}})).expect("a pod"),
@@ -105,16 +105,18 @@ mod tests {
     async fn pods_terminate_with_upstreams_reason_and_new_pods_are_rejected() {
         let kubelet = TestKubelet::start_with(|c| c.shutdown_groups = groups(&[(0, 20)]));
         kubelet.put_pod("p", json!({}), &json!({}));
-        kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+        kubelet
+            .wait_for_status("p", "ran", |s| s["phase"] == "Running")
+            .await;
         run(&kubelet.workers, &CancellationToken::new()).await;
         kubelet
-            .wait("p", "was ended", |s| {
+            .wait_for_status("p", "was ended", |s| {
                 s["phase"] == "Failed" && s["reason"] == "Terminated" && s["message"] == MESSAGE
             })
             .await;
         kubelet.put_pod("q", json!({}), &json!({}));
         kubelet
-            .wait("q", "was rejected", |s| s["reason"] == "NodeShutdown")
+            .wait_for_status("q", "was rejected", |s| s["reason"] == "NodeShutdown")
             .await;
     }
 }

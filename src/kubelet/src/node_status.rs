@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::time_text;
 use kontiki_api::{ObjectMeta, Quantity};
-use kontiki_base::{Backoff, Clock, Tasks, chain};
+use kontiki_base::{Backoff, Clock, Tasks, error_chain};
 use kontiki_reconcile::events::{EventRecorder, ObjectRef};
 use kontiki_reconcile::{CallError, Client, PatchKind};
 use serde::Deserialize;
@@ -275,7 +275,7 @@ async fn read_runtime(runtime: &Runtime) -> RuntimeInfo {
                 )
             })
         }
-        Err(e) => Some(format!("container runtime is down: {}", chain(&e))),
+        Err(e) => Some(format!("container runtime is down: {}", error_chain(&e))),
     };
     let request = cri::VersionRequest {
         version: "v1".into(),
@@ -354,7 +354,7 @@ async fn report_periodically(node: &NodeContext, kubelet_port: u16) {
                 .is_none_or(|(last, at)| *last != info || at.elapsed() >= REPORT_INTERVAL);
         if is_due {
             if let Err(e) = report(node, &info, &health, &devices, kubelet_port).await {
-                tracing::debug!(error = chain(&e), "cannot write the node's status");
+                tracing::debug!(error = error_chain(&e), "cannot write the node's status");
                 tokio::time::sleep(backoff.next_delay()).await;
                 continue;
             }

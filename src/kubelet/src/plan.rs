@@ -123,7 +123,7 @@ pub struct PlanInput<'a> {
     /// Probe results by container id.
     pub probes: &'a HashMap<String, ProbeResults>,
     /// The resources that the running containers have.
-    pub applied: &'a PodResources,
+    pub applied_resources: &'a PodResources,
     /// The current time.
     pub now: Timestamp,
 }
@@ -134,8 +134,8 @@ impl PlanInput<'_> {
     }
 
     /// Whether the runtime has lost a container that must not run again.
-    fn has_vanished(&self, container: &Container) -> bool {
-        crate::vanished::final_exit_code(self.pod, self.observed(), container).is_some()
+    fn is_lost_and_not_restartable(&self, container: &Container) -> bool {
+        crate::lost_containers::final_exit_code(self.pod, self.observed(), container).is_some()
     }
 
     fn is_starting(&self, container: &str) -> bool {
@@ -160,7 +160,7 @@ impl PlanInput<'_> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodWorkerPlan {
     /// The stage that the pod has reached.
-    pub worker: PodWorkerState,
+    pub worker_state: PodWorkerState,
     /// The commands to run now.
     pub commands: Vec<Command>,
     /// When to plan again although nothing has changed.
@@ -170,25 +170,25 @@ pub struct PodWorkerPlan {
 impl PodWorkerPlan {
     /// Whether the pod's containers are no longer kept running.
     pub fn is_terminating(&self) -> bool {
-        self.worker != PodWorkerState::Sync
+        self.worker_state != PodWorkerState::Sync
     }
 
-    fn wake(&mut self, at: Timestamp) {
+    fn wake_no_later_than(&mut self, at: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(at, |w| w.min(at)));
     }
 
     /// Adds a command unless its operation still runs.
-    fn push(&mut self, input: &PlanInput<'_>, command: Command) {
+    fn push_unless_running(&mut self, input: &PlanInput<'_>, command: Command) {
         if !input.state.operations.contains(&command.operation()) {
             self.commands.push(command);
         }
     }
 
     /// Adds a pod-level command, unless one is running or the retry delay of the last failure has not expired.
-    fn push_pod_step(&mut self, input: &PlanInput<'_>, command: Command) {
+    fn push_pod_command(&mut self, input: &PlanInput<'_>, command: Command) {
         match input.state.pod_operation_failure {
             _ if input.state.operations.contains(&Operation::Pod) => {}
-            Some(f) if f.retry_at > input.now => self.wake(f.retry_at),
+            Some(f) if f.retry_at > input.now => self.wake_no_later_than(f.retry_at),
             _ => self.commands.push(command),
         }
     }
@@ -218,10 +218,10 @@ impl PodWorkerPlan {
 /// Plans the next steps for a pod.
 pub fn plan(input: &PlanInput<'_>) -> PodWorkerPlan {
     let mut plan = PodWorkerPlan {
-        worker: next_worker_state(input),
+        worker_state: next_worker_state(input),
         ..PodWorkerPlan::default()
     };
-    match plan.worker {
+    match plan.worker_state {
         PodWorkerState::Sync => sync::sync_pod(input, &mut plan),
         PodWorkerState::Terminating { since } => {
             terminate::sync_terminating_pod(input, &mut plan, since);
@@ -234,15 +234,15 @@ pub fn plan(input: &PlanInput<'_>) -> PodWorkerPlan {
 }
 
 fn next_worker_state(input: &PlanInput<'_>) -> PodWorkerState {
-    let (since, was_terminated) = match input.state.worker {
+    let (since, was_terminated) = match input.state.worker_state {
         PodWorkerState::Sync if !must_terminate(input) => return PodWorkerState::Sync,
         PodWorkerState::Sync => (input.now, false),
         PodWorkerState::Terminating { since } => (since, false),
         PodWorkerState::Terminated { since } => (since, true),
     };
     // A newly created sandbox can be missing from the runtime's lists at first, so it can appear after the pod has terminated.
-    let runs =
-        input.observed().running().next().is_some() || input.observed().ready_sandbox().is_some();
+    let runs = input.observed().running_containers().next().is_some()
+        || input.observed().ready_sandbox().is_some();
     if !runs && (was_terminated || input.state.operations.is_empty()) {
         PodWorkerState::Terminated { since }
     } else {
@@ -262,17 +262,18 @@ fn must_terminate(input: &PlanInput<'_>) -> bool {
 fn is_completed(input: &PlanInput<'_>) -> bool {
     let spec = &input.pod.spec;
     let exited = |c: &Container| {
-        let latest = input.observed().latest(&c.name);
+        let latest = input.observed().latest_container(&c.name);
         latest.filter(|s| s.state == ContainerState::Exited)
     };
     let is_done = |c: &Container| {
-        (exited(c).is_some_and(|s| !s.should_be_restarted(input.pod, c)) || input.has_vanished(c))
+        (exited(c).is_some_and(|s| !s.should_be_restarted(input.pod, c))
+            || input.is_lost_and_not_restartable(c))
             && !input.is_starting(&c.name)
     };
     let mut init = spec.init_containers.iter().filter(|c| !c.is_sidecar());
     let init_failed = init.any(|c| {
         exited(c).is_some_and(|s| s.exit_code != 0 && !s.should_be_restarted(input.pod, c))
-            || input.has_vanished(c)
+            || input.is_lost_and_not_restartable(c)
     });
     init_failed || (!spec.containers.is_empty() && spec.containers.iter().all(is_done))
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use kontiki_api::ObjectMeta;
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -120,7 +120,10 @@ async fn read_events(runtime: &Runtime, events: &EventState) {
                 );
                 return std::future::pending().await;
             }
-            tracing::debug!(error = chain(e), "the runtime's event stream has failed");
+            tracing::debug!(
+                error = error_chain(e),
+                "the runtime's event stream has failed"
+            );
         }
         tokio::time::sleep(EVENT_STREAM_RETRY_DELAY).await;
     }
@@ -150,10 +153,13 @@ async fn relist_periodically(
                 let changed = changed_pods(&previous, &items);
                 previous = items;
                 on_relist(Relist { pods, changed });
-                events.pending.lock().confirm(&previous)
+                events.pending.lock().observe_relist(&previous)
             }
             Err(e) => {
-                tracing::debug!(error = chain(&e), "cannot list the runtime's containers");
+                tracing::debug!(
+                    error = error_chain(&e),
+                    "cannot list the runtime's containers"
+                );
                 Some(RELIST_PERIOD_WITHOUT_EVENTS)
             }
         };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use kontiki_reconcile::{Action, CallError, Reconciler, WorkQueue, run};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
@@ -74,7 +74,7 @@ pub(crate) trait PluginHandler: Send + Sync {
 /// Nothing listens on the socket.
 pub(crate) async fn connect(socket: &Path) -> Result<Channel, Status> {
     let failed = |e: tonic::transport::Error| {
-        let error = chain(&e);
+        let error = error_chain(&e);
         Status::unavailable(format!("cannot connect to {}: {error}", socket.display()))
     };
     let endpoint = Endpoint::from_shared(format!("unix:{}", socket.display())).map_err(failed)?;
@@ -107,7 +107,7 @@ pub(crate) fn rpc_error(status: &Status) -> String {
 type SocketId = (u64, u64, i64);
 
 /// The sockets in a directory.
-fn sockets(dir: &Path, depth: usize, found: &mut BTreeMap<PathBuf, SocketId>) {
+fn collect_sockets(dir: &Path, depth: usize, found: &mut BTreeMap<PathBuf, SocketId>) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
         let (path, Ok(m)) = (entry.path(), entry.metadata()) else {
@@ -119,7 +119,7 @@ fn sockets(dir: &Path, depth: usize, found: &mut BTreeMap<PathBuf, SocketId>) {
         if m.file_type().is_socket() {
             found.insert(path, (m.dev(), m.ino(), m.ctime_nsec()));
         } else if m.is_dir() && depth < DEPTH_MAX {
-            sockets(&path, depth + 1, found);
+            collect_sockets(&path, depth + 1, found);
         }
     }
 }
@@ -135,18 +135,20 @@ pub(crate) fn start(root_dir: &Path, handlers: Vec<Arc<dyn PluginHandler>>, task
     tasks.spawn_restarting("plugin-registry", move || {
         let (queue, registry, token) = (queue.clone(), registry.clone(), token.clone());
         let scan = async move {
-            let mut known = BTreeMap::new();
+            let mut previous_sockets = BTreeMap::new();
             loop {
                 let mut found = BTreeMap::new();
-                sockets(&registry, 0, &mut found);
+                collect_sockets(&registry, 0, &mut found);
                 let changed = found
                     .iter()
-                    .filter(|(path, id)| known.get(*path) != Some(*id));
-                let removed = known.keys().filter(|path| !found.contains_key(*path));
+                    .filter(|(path, id)| previous_sockets.get(*path) != Some(*id));
+                let removed = previous_sockets
+                    .keys()
+                    .filter(|path| !found.contains_key(*path));
                 for path in changed.map(|(path, _)| path).chain(removed) {
                     queue.add(path.clone());
                 }
-                known = found;
+                previous_sockets = found;
                 tokio::time::sleep(SCAN_INTERVAL).await;
             }
         };
@@ -184,7 +186,7 @@ impl Registrations {
     async fn register(&self, socket: &Path) -> Result<(), CallError> {
         let retry = |reason: String| CallError::Unavailable {
             reason,
-            maybe_done: false,
+            maybe_executed: false,
         };
         let unreachable = |e: Status| retry(format!("{}: {}", socket.display(), rpc_error(&e)));
         let mut client = RegistrationClient::new(connect(socket).await.map_err(unreachable)?);

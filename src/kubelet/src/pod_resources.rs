@@ -76,9 +76,9 @@ impl PodResourcesService {
             .container_assignment(&pod.metadata.uid, &container.name);
         let mut devices = Vec::new();
         for (name, assigned) in &assignment.devices {
-            let resource = self.manager.devices.resource(name);
+            let resource = self.manager.device_manager.resource(name);
             let listed = resource.map(|r| r.devices).unwrap_or_default();
-            let nodes = |id: &str| listed.get(id).map(|d| d.nodes).unwrap_or_default();
+            let nodes = |id: &str| listed.get(id).map(|d| d.numa_nodes).unwrap_or_default();
             devices.extend(assigned.ids.iter().map(|id| device(name, id, nodes(id))));
         }
         v1::ContainerResources {
@@ -94,7 +94,7 @@ impl PodResourcesService {
     fn dynamic_resources(&self, pod: &Pod, container: &Container) -> Vec<v1::DynamicResource> {
         let claims = self
             .dra
-            .devices_of(pod, container)
+            .container_devices(pod, container)
             .unwrap_or_default()
             .into_iter();
         let all = claims.map(|(claim_name, devices)| {
@@ -149,11 +149,15 @@ impl PodResourcesLister for PodResourcesService {
     ) -> Result<Response<v1::AllocatableResourcesResponse>, Status> {
         let manager = &self.manager;
         let mut devices = Vec::new();
-        for (name, resource) in manager.devices.resources() {
-            devices.extend(resource.healthy().map(|(id, d)| device(&name, id, d.nodes)));
+        for (name, resource) in manager.device_manager.resources() {
+            devices.extend(
+                resource
+                    .healthy()
+                    .map(|(id, d)| device(&name, id, d.numa_nodes)),
+            );
         }
-        let cpus = manager.cpus.as_ref().map(CpuManager::allocatable);
-        let nodes = manager.memory.iter().flatten();
+        let cpus = manager.cpu_manager.as_ref().map(CpuManager::allocatable);
+        let nodes = manager.bindable_memory.iter().flatten();
         let nodes = nodes.filter(|(_, bytes)| **bytes > 0);
         Ok(Response::new(v1::AllocatableResourcesResponse {
             devices,

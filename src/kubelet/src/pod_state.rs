@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::crash_backoff::{CrashBackoff, after};
+use crate::crash_backoff::{CrashBackoff, saturating_add};
 use crate::pod::Pod;
 use crate::runtime_status::{PodRuntimeStatus, RestartReason, RuntimeStatusCache};
 use crate::volumes::VolumePaths;
@@ -99,7 +99,7 @@ impl OperationFailure {
         let factor = 1u32.checked_shl(count - 1).unwrap_or(u32::MAX);
         OperationFailure {
             at: now,
-            retry_at: after(now, delay.initial.saturating_mul(factor).min(delay.max)),
+            retry_at: saturating_add(now, delay.initial.saturating_mul(factor).min(delay.max)),
             count,
         }
     }
@@ -120,9 +120,9 @@ pub struct StartFailure {
 #[derive(Clone, Debug, Default)]
 pub struct ContainerFailures {
     /// Set if the last attempt to start the container failed.
-    pub start: Option<StartFailure>,
+    pub start_failure: Option<StartFailure>,
     /// Set once the container has been restarted.
-    pub crashes: Option<CrashBackoff>,
+    pub crash_backoff: Option<CrashBackoff>,
     /// The id of the exited container whose `BackOff` event was recorded.
     pub backoff_recorded_for: Option<String>,
 }
@@ -183,7 +183,7 @@ pub struct RuntimeState {
     /// Sandboxes whose network is released, by id.
     pub released_sandboxes: HashSet<String>,
     /// Containers that the kubelet stops in order to restart them, by id.
-    pub restarts: HashMap<String, RestartReason>,
+    pub restart_reasons: HashMap<String, RestartReason>,
     /// Termination messages of exited containers, by id.
     pub termination_messages: HashMap<String, String>,
 }
@@ -209,15 +209,15 @@ pub struct PodState {
     /// Whether the pod object has been removed from the API server.
     pub is_deleted: bool,
     /// The lifecycle stage of the pod.
-    pub worker: PodWorkerState,
+    pub worker_state: PodWorkerState,
     /// Whether the node has admitted or rejected the pod.
     pub is_admission_decided: bool,
     /// Why a new pod does not match the Node's labels or taints, until its admission is decided.
-    pub misplacement: Option<StatusReason>,
+    pub placement_rejection: Option<StatusReason>,
     /// The reason if the kubelet itself fails the pod, for example because it was rejected or its deadline has passed.
     pub failure: Option<StatusReason>,
     /// Set if the pod is evicted, or terminated because the node shuts down.
-    pub termination: Option<ForcedTermination>,
+    pub forced_termination: Option<ForcedTermination>,
     /// The running operations.
     pub operations: BTreeSet<Operation>,
     /// The last failure of an [`Operation::Pod`].
@@ -225,13 +225,13 @@ pub struct PodState {
     /// Cancelled when the pod terminates, which aborts its image pulls.
     pub terminating: CancellationToken,
     /// The state of the volumes, cgroup and logs.
-    pub resources: PodSetupState,
+    pub setup: PodSetupState,
     /// Whether DRA drivers still have to unprepare the pod's ResourceClaims.
     pub has_prepared_claims: bool,
     /// The limits of the pod's control group, once this kubelet has set them.
     pub cgroup_limits: Option<CgroupLimits>,
     /// Failures by container name.
-    pub containers: HashMap<String, ContainerFailures>,
+    pub container_failures: HashMap<String, ContainerFailures>,
     /// The progress of an in-place resize.
     pub resize: ResizeState,
     /// The pod's sandboxes and containers.
@@ -251,20 +251,26 @@ impl PodState {
 
     /// The last failed start of a container, unless it has succeeded since.
     pub fn start_failure(&self, container: &str) -> Option<&StartFailure> {
-        self.containers.get(container)?.start.as_ref()
+        self.container_failures
+            .get(container)?
+            .start_failure
+            .as_ref()
     }
 
     /// The crash backoff of a container, once it was restarted.
     pub fn crash_backoff(&self, container: &str) -> Option<&CrashBackoff> {
-        self.containers.get(container)?.crashes.as_ref()
+        self.container_failures
+            .get(container)?
+            .crash_backoff
+            .as_ref()
     }
 
     /// Makes failed container starts due for an immediate retry, except starts that failed because the image is unavailable.
     pub(crate) fn clear_start_backoffs(&mut self) {
         let starts = self
-            .containers
+            .container_failures
             .values_mut()
-            .filter_map(|c| c.start.as_mut());
+            .filter_map(|c| c.start_failure.as_mut());
         for s in starts.filter(|s| s.image.is_none()) {
             s.failure.retry_at = s.failure.at;
         }
@@ -274,9 +280,9 @@ impl PodState {
     /// otherwise wait until it has caught up.
     pub(crate) fn handle_clock_rollback(&mut self, now: Timestamp) {
         let starts = self
-            .containers
+            .container_failures
             .values_mut()
-            .filter_map(|c| c.start.as_mut());
+            .filter_map(|c| c.start_failure.as_mut());
         let failures = starts
             .map(|s| &mut s.failure)
             .chain(&mut self.pod_operation_failure)
@@ -284,7 +290,7 @@ impl PodState {
         for f in failures.filter(|f| f.at > now) {
             (f.at, f.retry_at) = (now, now);
         }
-        if let PodSetupState::Ready { refreshed_at, .. } = &mut self.resources
+        if let PodSetupState::Ready { refreshed_at, .. } = &mut self.setup
             && *refreshed_at > now
         {
             *refreshed_at = Timestamp::UNIX_EPOCH;
@@ -294,7 +300,7 @@ impl PodState {
     /// Whether the pod is removed from both the API server and this node.
     pub(crate) fn is_finished(&self) -> bool {
         self.is_deleted
-            && matches!(self.resources, PodSetupState::Removed)
+            && matches!(self.setup, PodSetupState::Removed)
             && self.operations.is_empty()
             && self.runtime.observed == PodRuntimeStatus::default()
     }

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
-use kontiki_base::{Clock, Metrics, SystemClock, Tasks, chain};
+use kontiki_base::{Clock, Metrics, SystemClock, Tasks, error_chain};
 use kontiki_host::cgroups::Cgroups;
 use kontiki_host::mounts::Mounts;
 use kontiki_reconcile::events::EventRecorder;
@@ -26,7 +26,7 @@ use crate::admission::placement::NodePlacement;
 use crate::allocation::{Allocations, ResizeDiff};
 use crate::config::Config;
 use crate::config_cache::ConfigCache;
-use crate::crash_backoff::after;
+use crate::crash_backoff::saturating_add;
 use crate::cri::Runtime;
 use crate::downward_api::DownwardContext;
 use crate::dra::DraManager;
@@ -60,12 +60,12 @@ const SYNC_DELAY_MIN: Duration = Duration::from_millis(10);
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
 
 mod admit;
-mod assignments;
 mod execute;
-mod features;
-pub(crate) mod forced;
+pub(crate) mod forced_termination;
 mod mirror_pods;
 mod resize;
+mod resource_assignment;
+mod runtime_features;
 mod shared_cpus;
 mod static_pods;
 mod status_writer;
@@ -91,16 +91,16 @@ pub(crate) struct PodWorkersInner {
     queue: WorkQueue<String>,
     static_pods: StaticPods,
     /// The queue of mirror pods to reconcile.
-    mirrors: WorkQueue<PodKey>,
+    mirror_pod_queue: WorkQueue<PodKey>,
     pub(crate) volumes: Volumes,
     pub(crate) dra: Arc<DraManager>,
     config_cache: ConfigCache,
     user_namespaces: UserNamespaces,
     pulled_images: PulledImages,
     /// Limits the number of concurrent image pulls.
-    image_pulls: Semaphore,
+    image_pull_permits: Semaphore,
     /// Exclusive CPUs, bound memory and the devices of plugins.
-    pub(crate) assignments: Arc<ResourceManager>,
+    pub(crate) resource_manager: Arc<ResourceManager>,
     pub(crate) cgroups: Arc<dyn Cgroups>,
     /// Whether the node accepts pods.
     pub(crate) health: SharedNodeHealth,
@@ -151,7 +151,7 @@ impl PodWorkers {
             runtime,
             pods: NodePods::default(),
             static_pods: StaticPods::default(),
-            mirrors: WorkQueue::default(),
+            mirror_pod_queue: WorkQueue::default(),
             node: Informer::default(),
             services: Informer::default(),
             runtime_classes: Informer::default(),
@@ -161,8 +161,8 @@ impl PodWorkers {
             config_cache: ConfigCache::new(client.clone()),
             user_namespaces: UserNamespaces::new(config.root_dir.join("pods"), config.id_pool),
             pulled_images: PulledImages::open(&config.root_dir),
-            image_pulls: Semaphore::new(config.image_pulls_max as usize),
-            assignments,
+            image_pull_permits: Semaphore::new(config.image_pulls_max as usize),
+            resource_manager: assignments,
             cgroups,
             health: SharedNodeHealth::default(),
             recorder,
@@ -217,7 +217,7 @@ impl PodWorkers {
             inner.static_pods.wait_for_manifests().await;
             tokio::select! {
                 () = inner.pods.assigned.wait_for_sync() => {}
-                () = inner.static_pods.wait_for_pod() => {}
+                () = inner.static_pods.wait_for_any_pod() => {}
             }
         };
         let workers = self.clone();
@@ -242,7 +242,7 @@ impl PodWorkers {
         }
         let pod = event.object();
         if pod.is_mirror() {
-            self.0.mirrors.add(key_of(&pod.metadata));
+            self.0.mirror_pod_queue.add(key_of(&pod.metadata));
         } else {
             self.on_pod_event(event);
         }
@@ -316,10 +316,11 @@ impl PodWorkers {
             }
         }
         changed.extend(pods.keys().filter(|u| !inner.states.contains(u)).cloned());
-        let is_unwanted = |m: &ObjectMeta| {
-            inner.static_pods.replaces(m) || (is_listed && !inner.static_pods.has_pod(&m.uid))
+        let is_orphan = |m: &ObjectMeta| {
+            inner.static_pods.has_replacement_for(m)
+                || (is_listed && !inner.static_pods.has_pod(&m.uid))
         };
-        changed.retain(|u| inner.states.contains(u) || pods.get(u).is_some_and(is_unwanted));
+        changed.retain(|u| inner.states.contains(u) || pods.get(u).is_some_and(is_orphan));
         for uid in changed {
             let state = inner.states.get_or_insert(&uid, || {
                 let metadata = pods.get(&uid).cloned().unwrap_or_default();
@@ -384,19 +385,23 @@ impl PodWorkers {
         match observed {
             Ok(mut observed) => {
                 runtime
-                    .restarts
+                    .restart_reasons
                     .retain(|id, _| observed.containers.iter().any(|c| c.id == *id));
                 runtime
                     .released_sandboxes
                     .retain(|id| observed.sandboxes.iter().any(|s| s.id == *id));
                 for c in &mut observed.containers {
-                    c.restart = runtime.restarts.get(&c.id).copied();
+                    c.restart_reason = runtime.restart_reasons.get(&c.id).copied();
                 }
                 runtime.observed = observed;
                 true
             }
             Err(e) => {
-                tracing::debug!(uid, error = chain(&e), "cannot read a pod's containers");
+                tracing::debug!(
+                    uid,
+                    error = error_chain(&e),
+                    "cannot read a pod's containers"
+                );
                 runtime.observed_at = None;
                 false
             }
@@ -419,7 +424,7 @@ impl PodWorkers {
         let message = "Pod was active on the node longer than the specified deadline".to_owned();
         self.0
             .recorder
-            .normal(events::pod(pod), reason, message.clone());
+            .normal(events::pod_ref(pod), reason, message.clone());
         state.failure = Some(StatusReason {
             reason: reason.into(),
             message,
@@ -455,9 +460,9 @@ impl PodWorkers {
         if locked_state.is_finished() {
             drop(locked_state);
             self.0.prober.forget(&pod);
-            self.0.volumes.forget(uid);
+            self.0.volumes.forget_pod(uid);
             self.0.allocations.remove(uid);
-            self.0.assignments.release(uid);
+            self.0.resource_manager.release(uid);
             self.0.states.remove(uid);
             self.update_static_pod(&key_of(&pod.metadata));
             return Action::AwaitChange;
@@ -484,9 +489,9 @@ impl PodWorkers {
         self.admit(&mut locked_state, pod);
         self.check_deadline(&mut locked_state, pod, now);
         let pod = self.allocate(&mut locked_state, pod);
-        let applied = inner.allocations.applied(&pod.metadata.uid);
+        let applied = inner.allocations.applied_resources(&pod.metadata.uid);
         self.back_off_image_pulls(&mut locked_state, &pod, now);
-        if locked_state.worker == PodWorkerState::Sync {
+        if locked_state.worker_state == PodWorkerState::Sync {
             restart_rounds::mark_containers_of_earlier_rounds(
                 &pod,
                 &mut locked_state.runtime.observed,
@@ -496,16 +501,16 @@ impl PodWorkers {
             pod: &pod,
             state: &locked_state,
             probes,
-            applied: &applied,
+            applied_resources: &applied,
             now,
         });
         // The backoff of a failed set-up must not delay the termination.
         let begins_to_terminate =
-            locked_state.worker == PodWorkerState::Sync && plan.is_terminating();
+            locked_state.worker_state == PodWorkerState::Sync && plan.is_terminating();
         if begins_to_terminate && locked_state.pod_operation_failure.take().is_some() {
             self.0.queue.add(pod.metadata.uid.clone());
         }
-        locked_state.worker = plan.worker;
+        locked_state.worker_state = plan.worker_state;
         if plan.is_terminating() {
             locked_state.terminating.cancel();
         }
@@ -522,17 +527,18 @@ impl PodWorkers {
                 state: &locked_state,
                 probes,
                 restart_at: &restart_at,
-                applied: &applied,
+                applied_resources: &applied,
                 resize: resize.as_ref(),
                 host_ips: &inner.config.node_ips(),
                 now,
             });
             inner
-                .assignments
+                .resource_manager
                 .add_device_health(&pod.metadata.uid, &mut status);
             inner.dra.add_device_health(&pod, &mut status);
-            let is_terminated = matches!(locked_state.worker, PodWorkerState::Terminated { .. })
-                && !locked_state.has_prepared_claims;
+            let is_terminated =
+                matches!(locked_state.worker_state, PodWorkerState::Terminated { .. })
+                    && !locked_state.has_prepared_claims;
             let is_final =
                 pod.metadata.is_deleting() && is_terminated && locked_state.operations.is_empty();
             drop(locked_state);
@@ -568,17 +574,20 @@ fn started_at(pod: &Pod) -> Option<Timestamp> {
 /// Returns when to sync the pod again even if nothing changes.
 fn next_sync(state: &PodState, pod: &Pod, wake_at: Option<Timestamp>, now: Timestamp) -> Action {
     let mut times: Vec<Timestamp> = wake_at.into_iter().collect();
-    let failures = state.containers.values().filter_map(|c| c.start.as_ref());
-    let shown_until = failures.map(|f| after(f.failure.at, ERR_IMAGE_PULL_SHOWN_FOR));
+    let failures = state
+        .container_failures
+        .values()
+        .filter_map(|c| c.start_failure.as_ref());
+    let shown_until = failures.map(|f| saturating_add(f.failure.at, ERR_IMAGE_PULL_SHOWN_FOR));
     times.extend(shown_until.filter(|t| *t > now));
-    if state.worker == PodWorkerState::Sync {
+    if state.worker_state == PodWorkerState::Sync {
         if state.resize.pending.is_some() {
-            times.push(after(now, RESIZE_RETRY_INTERVAL));
+            times.push(saturating_add(now, RESIZE_RETRY_INTERVAL));
         }
         let deadline = pod.spec.active_deadline_seconds;
         if let Some(seconds) = deadline.and_then(|s| u64::try_from(s).ok()) {
             let started_at = started_at(pod).unwrap_or(now);
-            times.push(after(started_at, Duration::from_secs(seconds)));
+            times.push(saturating_add(started_at, Duration::from_secs(seconds)));
         }
     }
     match times.into_iter().min() {

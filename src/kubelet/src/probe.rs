@@ -78,7 +78,7 @@ pub async fn run_action(
                     .port
                     .resolve(target.container)
                     .ok_or("the container has no port with this name")?;
-                tcp(
+                connect_tcp(
                     s.host
                         .as_deref()
                         .filter(|h| !h.is_empty())
@@ -127,7 +127,7 @@ async fn exec(
     }
 }
 
-async fn tcp(host: &str, port: u16) -> Result<TcpStream, String> {
+async fn connect_tcp(host: &str, port: u16) -> Result<TcpStream, String> {
     TcpStream::connect((host, port))
         .await
         .map_err(|e| format!("dial tcp {host}:{port}: {e}"))

@@ -27,7 +27,7 @@ pub struct ProbeResults {
     /// The readiness probe succeeds, or there is none.
     pub ready: bool,
     /// The liveness or startup probe that has reached its failure threshold, and the grace period that it sets in seconds.
-    pub failed: Option<(&'static str, Option<i64>)>,
+    pub failed_probe: Option<(&'static str, Option<i64>)>,
 }
 
 /// The probes of all containers of the node.
@@ -192,7 +192,7 @@ fn initial_results(pod: &Pod, container: &Container, id: &str) -> ProbeResults {
     ProbeResults {
         started,
         ready,
-        failed: None,
+        failed_probe: None,
     }
 }
 
@@ -218,7 +218,7 @@ mod tests {
             ProbeResults {
                 started: true,
                 ready: true,
-                failed: None
+                failed_probe: None
             }
         );
         assert_eq!(
@@ -226,7 +226,7 @@ mod tests {
             ProbeResults {
                 started: false,
                 ready: false,
-                failed: None
+                failed_probe: None
             }
         );
     }

@@ -127,7 +127,7 @@ impl PulledImages {
         RecordedPull {
             images: self,
             image,
-            is_removed_by_drop: is_new,
+            clears_record_on_drop: is_new,
         }
     }
 
@@ -182,25 +182,25 @@ pub(crate) struct RecordedPull<'a> {
     images: &'a PulledImages,
     image: NamedImage<'a>,
     /// False if an earlier pull was interrupted or another pull is running, whose record has to stay.
-    is_removed_by_drop: bool,
+    clears_record_on_drop: bool,
 }
 
 impl RecordedPull<'_> {
     /// Records a successful pull. `present` are the IDs of all images on the node; the records of other images are removed.
     pub(crate) fn finish(mut self, id: &str, used: &PullCredentials, present: &BTreeSet<String>) {
-        self.is_removed_by_drop = false;
+        self.clears_record_on_drop = false;
         self.images.add(id, self.image, used, present);
     }
 
     /// Keeps the pull on record as unverified: the image is on the node, but the next pod has to pull it to prove its access.
     pub(crate) fn keep_unverified(mut self) {
-        self.is_removed_by_drop = false;
+        self.clears_record_on_drop = false;
     }
 }
 
 impl Drop for RecordedPull<'_> {
     fn drop(&mut self) {
-        if self.is_removed_by_drop {
+        if self.clears_record_on_drop {
             self.images.clear_interrupted_pull(self.image);
         }
     }
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_is_for_pods_with_the_credentials_of_its_pull() {
+    fn only_pods_with_the_credentials_of_its_pull_may_use_an_image() {
         let dir = tempfile::tempdir().expect("a directory");
         let images = PulledImages::open(dir.path());
         let present: BTreeSet<String> = ["a".to_owned()].into();

@@ -68,10 +68,10 @@ fn matches(prefix: &str, image: &ImageReference<'_>) -> bool {
     let (registry, path) = prefix.split_once('/').unwrap_or((prefix, ""));
     let rest = image.repository.strip_prefix(path);
     let has_path = rest.is_some_and(|r| path.is_empty() || r.is_empty() || r.starts_with('/'));
-    let (wanted, actual) = (registry.split('.'), image.registry.split('.'));
+    let (patterns, actual) = (registry.split('.'), image.registry.split('.'));
     has_path
-        && wanted.clone().count() == actual.clone().count()
-        && wanted
+        && patterns.clone().count() == actual.clone().count()
+        && patterns
             .zip(actual)
             .all(|(pattern, part)| glob(pattern, part))
 }
@@ -143,7 +143,7 @@ fn auth_config(entry: DockerAuth) -> cri::AuthConfig {
 mod tests {
     use super::*;
 
-    fn users(image: &str, data: &ConfigData) -> Vec<String> {
+    fn credentials_for(image: &str, data: &ConfigData) -> Vec<String> {
         let image = ImageReference::parse(image).expect("valid");
         let all = for_image(&image, [data].into_iter());
         all.into_iter()
@@ -161,22 +161,28 @@ mod tests {
             BASE64.encode("t:secret")
         );
         let data: ConfigData = [(".dockerconfigjson".to_owned(), json.into_bytes())].into();
-        assert_eq!(users("r.example/app:1", &data), ["u:p"]);
-        assert_eq!(users("r.example/team/app", &data), ["t:secret", "u:p"]);
-        assert_eq!(users("r.example/teamwork/app", &data), ["u:p"]);
-        assert_eq!(users("nginx", &data), ["hub:h"]);
-        assert_eq!(users("eu.cloud1.example:5000/x", &data), ["any:a"]);
+        assert_eq!(credentials_for("r.example/app:1", &data), ["u:p"]);
+        assert_eq!(
+            credentials_for("r.example/team/app", &data),
+            ["t:secret", "u:p"]
+        );
+        assert_eq!(credentials_for("r.example/teamwork/app", &data), ["u:p"]);
+        assert_eq!(credentials_for("nginx", &data), ["hub:h"]);
+        assert_eq!(
+            credentials_for("eu.cloud1.example:5000/x", &data),
+            ["any:a"]
+        );
         for other in [
             "other.example/x",
             "a.b.cloud1.example:5000/x",
             "eu.cloud1.example/x",
         ] {
-            assert!(users(other, &data).is_empty(), "{other}");
+            assert!(credentials_for(other, &data).is_empty(), "{other}");
         }
     }
 
     #[test]
-    fn parts_of_a_pattern_follow_one_another() {
+    fn glob_matches_literal_parts_in_order() {
         for (pattern, text, expected) in [
             ("a*c", "abc", true),
             ("a*c", "ac", true),
@@ -198,6 +204,9 @@ mod tests {
         let json = r#"{"auths": {"r.example": {"username": "node", "password": "p"}}}"#;
         std::fs::write(&path, json).expect("written");
         let node_credentials = node_credentials(Some(&path)).expect("there");
-        assert_eq!(users("r.example/app", &node_credentials), ["node:p"]);
+        assert_eq!(
+            credentials_for("r.example/app", &node_credentials),
+            ["node:p"]
+        );
     }
 }

@@ -38,15 +38,15 @@ pub(crate) struct ResourceManager {
     topology: TopologyConfig,
     numa_nodes: NumaMask,
     /// Set with the static CPU policy.
-    pub(crate) cpus: Option<CpuManager>,
+    pub(crate) cpu_manager: Option<CpuManager>,
     /// The memory that containers can be bound to. Set with the static memory policy.
-    pub(crate) memory: Option<NodeMemory>,
-    pub(crate) devices: Arc<DeviceManager>,
+    pub(crate) bindable_memory: Option<NodeMemory>,
+    pub(crate) device_manager: Arc<DeviceManager>,
     boot_id: String,
     /// The assignments, by pod UID.
     pods: Mutex<BTreeMap<String, PodAssignment>>,
     /// Held while resources are selected for a pod, so that two pods do not get the same resources.
-    choosing: tokio::sync::Mutex<()>,
+    selection_lock: tokio::sync::Mutex<()>,
     file: Arc<tokio::sync::Mutex<CheckpointFile>>,
     changes: watch::Sender<()>,
 }
@@ -114,19 +114,19 @@ impl ResourceManager {
         });
         let memory = topology.has_static_memory_policy.then_some(memory);
         let (file, mut saved) = CheckpointFile::open(&config.root_dir);
-        let online = cpus.as_ref().map(|c| c.shared(&CpuSet::new()));
+        let online = cpus.as_ref().map(|c| c.shared_pool(&CpuSet::new()));
         let bindable = memory.as_ref().map(|_| numa_nodes).unwrap_or_default();
         saved.drop_stale_assignments(&machine.boot_id, &online.unwrap_or_default(), bindable);
         let devices = DeviceManager::new(&config.root_dir, saved.resources, tasks);
         ResourceManager {
             topology,
             numa_nodes,
-            cpus,
-            memory,
-            devices: Arc::new(devices),
+            cpu_manager: cpus,
+            bindable_memory: memory,
+            device_manager: Arc::new(devices),
             boot_id: machine.boot_id.clone(),
             pods: Mutex::new(saved.pods),
-            choosing: tokio::sync::Mutex::default(),
+            selection_lock: tokio::sync::Mutex::default(),
             file: Arc::new(tokio::sync::Mutex::new(file)),
             changes: watch::Sender::default(),
         }
@@ -139,14 +139,14 @@ impl ResourceManager {
 
     /// Returns the number of exclusive CPUs for a container.
     fn cpu_request(&self, pod: &Pod, container: &Container) -> i64 {
-        self.cpus
+        self.cpu_manager
             .as_ref()
             .map_or(0, |_| exclusive_cpus(pod, container))
     }
 
     /// The bytes of a container that are bound to NUMA nodes.
     fn memory_request(&self, pod: &Pod, container: &Container) -> i64 {
-        self.memory
+        self.bindable_memory
             .as_ref()
             .map_or(0, |_| numa_bound_bytes(pod, container))
     }
@@ -158,8 +158,9 @@ impl ResourceManager {
         container: &'a Container,
     ) -> impl Iterator<Item = &'a String> {
         let names = container.resources.limits.keys();
-        names
-            .filter(|r| self.devices.resource(r).is_some() && device_request(pod, container, r) > 0)
+        names.filter(|r| {
+            self.device_manager.resource(r).is_some() && device_request(pod, container, r) > 0
+        })
     }
 
     /// Whether a container requests devices of a plugin.
@@ -168,14 +169,14 @@ impl ResourceManager {
     }
 
     /// Whether a pod has an assignment.
-    pub(crate) fn contains(&self, uid: &str) -> bool {
+    pub(crate) fn has_assignment(&self, uid: &str) -> bool {
         self.pods.lock().contains_key(uid)
     }
 
     /// Whether [`ResourceManager::assign`] has something to do for a pod.
-    pub(crate) fn is_pending(&self, pod: &Pod) -> bool {
+    pub(crate) fn needs_assignment(&self, pod: &Pod) -> bool {
         if let Some(assignment) = self.pods.lock().get(&pod.metadata.uid) {
-            return assignment.unprepared().is_some();
+            return assignment.first_unprepared_devices().is_some();
         }
         pod.all_containers().any(|c| {
             self.cpu_request(pod, c) > 0
@@ -210,7 +211,7 @@ impl ResourceManager {
     pub(crate) async fn save(&self) -> Result<(), String> {
         // The lock is taken before the snapshot, and held until the write has ended even if this call is cancelled.
         let mut file = self.file.clone().lock_owned().await;
-        let resources = self.devices.resources().into_keys().collect();
+        let resources = self.device_manager.resources().into_keys().collect();
         let pods = self.pods.lock().clone();
         let checkpoint = Checkpoint::new(self.boot_id.clone(), resources, pods);
         let written = tokio::task::spawn_blocking(move || file.write(checkpoint)).await;
@@ -224,10 +225,10 @@ impl ResourceManager {
             pairs.any(|(new, old)| new.resources.differs(&old.resources, resource))
         };
         let policy = match Qos::of(pod) {
-            Qos::Guaranteed if self.cpus.is_some() && changes("cpu") => {
+            Qos::Guaranteed if self.cpu_manager.is_some() && changes("cpu") => {
                 "CPU Manager policy \"static\""
             }
-            Qos::Guaranteed if self.memory.is_some() && changes("memory") => {
+            Qos::Guaranteed if self.bindable_memory.is_some() && changes("memory") => {
                 "Memory Manager policy \"Static\""
             }
             _ => return None,

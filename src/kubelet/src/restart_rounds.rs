@@ -16,19 +16,26 @@ pub(crate) fn has_restart_all_rule(pod: &Pod) -> bool {
 }
 
 /// The round that new containers belong to.
-pub(crate) fn current(pod: &Pod, observed: &PodRuntimeStatus) -> u32 {
-    let round = |s: &ContainerStatus| s.round.saturating_add(ends_round(pod, observed, s).into());
+pub(crate) fn current_round(pod: &Pod, observed: &PodRuntimeStatus) -> u32 {
+    let round = |s: &ContainerStatus| {
+        s.restart_round
+            .saturating_add(ends_round(pod, observed, s).into())
+    };
     observed.containers.iter().map(round).max().unwrap_or(0)
 }
 
 /// Marks the containers of earlier rounds. Ephemeral containers are not restarted.
 pub(crate) fn mark_containers_of_earlier_rounds(pod: &Pod, observed: &mut PodRuntimeStatus) {
-    let current = current(pod, observed);
-    for s in observed.containers.iter_mut().filter(|s| s.round < current) {
+    let current = current_round(pod, observed);
+    for s in observed
+        .containers
+        .iter_mut()
+        .filter(|s| s.restart_round < current)
+    {
         let Some(c) = spec_of(pod, s) else { continue };
         s.is_from_earlier_restart_round = true;
         if !matches_rule(c, s) {
-            s.restart = Some(RestartReason::AllContainers);
+            s.restart_reason = Some(RestartReason::AllContainers);
         }
     }
 }
@@ -38,9 +45,9 @@ pub(crate) fn is_restarting_all_containers(observed: &PodRuntimeStatus) -> bool 
     let containers = || observed.containers.iter();
     let ended_round = containers()
         .filter(|s| s.is_from_earlier_restart_round)
-        .map(|s| s.round)
+        .map(|s| s.restart_round)
         .max();
-    ended_round.is_some_and(|ended_round| containers().all(|s| s.round <= ended_round))
+    ended_round.is_some_and(|ended_round| containers().all(|s| s.restart_round <= ended_round))
 }
 
 fn spec_of<'a>(pod: &'a Pod, status: &ContainerStatus) -> Option<&'a Container> {
@@ -56,7 +63,7 @@ fn matches_rule(container: &Container, status: &ContainerStatus) -> bool {
 fn ends_round(pod: &Pod, observed: &PodRuntimeStatus, status: &ContainerStatus) -> bool {
     spec_of(pod, status).is_some_and(|c| {
         let exited_after_completion = || {
-            completed_at(pod, observed, status.round)
+            completed_at(pod, observed, status.restart_round)
                 .is_some_and(|at| Some(at) <= status.finished_at)
         };
         matches_rule(c, status) && !(c.is_sidecar() && exited_after_completion())
@@ -66,7 +73,9 @@ fn ends_round(pod: &Pod, observed: &PodRuntimeStatus, status: &ContainerStatus) 
 /// When the pod completed in a round: all containers had exited, or an init container had failed, without a restart to come.
 fn completed_at(pod: &Pod, observed: &PodRuntimeStatus, round: u32) -> Option<Timestamp> {
     let final_exit = |c: &Container| {
-        let latest = observed.latest(&c.name).filter(|s| s.round == round)?;
+        let latest = observed
+            .latest_container(&c.name)
+            .filter(|s| s.restart_round == round)?;
         let should_be_restarted =
             c.should_restart_after_exit(latest.exit_code, pod.spec.restart_policy);
         (latest.state == ContainerState::Exited && !should_be_restarted).then_some(latest)
@@ -89,7 +98,7 @@ mod tests {
     fn exited(name: &str, round: u32, exit_code: i32, second: i64) -> ContainerStatus {
         ContainerStatus {
             name: name.into(),
-            round,
+            restart_round: round,
             state: ContainerState::Exited,
             exit_code,
             finished_at: Timestamp::from_second(second).ok(),
@@ -113,7 +122,7 @@ mod tests {
                 containers: vec![sidecar, main],
                 sandboxes: Vec::new(),
             };
-            current(&pod, &observed)
+            current_round(&pod, &observed)
         };
         assert_eq!(
             round(exited("watch", 0, 1, 10), exited("main", 0, 137, 11)),

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 /// The directory of upstream's kubelet.
-const UPSTREAM: &str = "/var/lib/kubelet";
+const UPSTREAM_ROOT_DIR: &str = "/var/lib/kubelet";
 
 /// The directory of this kubelet.
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ impl RootDir {
 
     /// Translates a path that a pod uses to the path on the host.
     pub(crate) fn to_host_path(&self, path: &Path) -> PathBuf {
-        match path.strip_prefix(UPSTREAM) {
+        match path.strip_prefix(UPSTREAM_ROOT_DIR) {
             Ok(rest) => self.join(rest),
             Err(_) => path.to_owned(),
         }
@@ -27,7 +27,7 @@ impl RootDir {
     /// Translates a path on the host to the path that pods use.
     pub(crate) fn to_pod_path(&self, path: &Path) -> String {
         let path = match path.strip_prefix(&self.0) {
-            Ok(rest) => join(Path::new(UPSTREAM), rest),
+            Ok(rest) => join(Path::new(UPSTREAM_ROOT_DIR), rest),
             Err(_) => path.to_owned(),
         };
         path.to_string_lossy().into_owned()

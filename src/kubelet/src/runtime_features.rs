@@ -29,7 +29,10 @@ impl PodRuntimeFeatures {
     }
 
     /// Returns the features of a handler. An empty name is the default handler, and `None` means that the RuntimeClass is missing.
-    pub(crate) fn of(status: &cri::StatusResponse, handler: Option<&str>) -> PodRuntimeFeatures {
+    pub(crate) fn for_handler(
+        status: &cri::StatusResponse,
+        handler: Option<&str>,
+    ) -> PodRuntimeFeatures {
         let mut handlers = status.runtime_handlers.iter();
         let supported = handlers.find(|h| Some(h.name.as_str()) == handler);
         let supported = supported.and_then(|h| h.features).unwrap_or_default();
@@ -103,7 +106,7 @@ mod tests {
             runtime_handlers: vec![handler("vm", false), handler("", true)],
             ..cri::StatusResponse::default()
         };
-        let has = |name| PodRuntimeFeatures::of(&status, name).user_namespaces;
+        let has = |name| PodRuntimeFeatures::for_handler(&status, name).user_namespaces;
         assert_eq!(
             [Some(""), Some("vm"), Some("other"), None].map(has),
             [true, false, false, false]

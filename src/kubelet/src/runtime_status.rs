@@ -6,8 +6,9 @@ use jiff::Timestamp;
 
 use crate::cri::{Runtime, RuntimeError, v1 as cri};
 use crate::labels::{
-    CONTAINER_NAME_LABEL, GRACE_PERIOD_ANNOTATION, HASH_ANNOTATION, MESSAGE_PATH_ANNOTATION,
-    MESSAGE_POLICY_ANNOTATION, POD_UID_LABEL, RESTART_ROUND_ANNOTATION,
+    CONTAINER_NAME_LABEL, GRACE_PERIOD_ANNOTATION, HASH_ANNOTATION, POD_UID_LABEL,
+    RESTART_ROUND_ANNOTATION, TERMINATION_MESSAGE_PATH_ANNOTATION,
+    TERMINATION_MESSAGE_POLICY_ANNOTATION,
 };
 use crate::pod::{Container, Pod};
 
@@ -90,9 +91,9 @@ pub struct ContainerStatus {
     /// The pod's termination grace period at the time when the container was created.
     pub grace_seconds: i64,
     /// Set if the kubelet has stopped the container in order to restart it.
-    pub restart: Option<RestartReason>,
+    pub restart_reason: Option<RestartReason>,
     /// The restart round: how often the restart rule `RestartAllContainers` had restarted the pod before this container was created.
-    pub round: u32,
+    pub restart_round: u32,
     /// Whether that rule has been triggered since this container was created, so that the container has to be replaced, or has been.
     pub is_from_earlier_restart_round: bool,
 }
@@ -101,7 +102,7 @@ impl ContainerStatus {
     /// Whether the restart of this exited container is delayed by the crash backoff.
     pub fn has_crashed(&self) -> bool {
         !matches!(
-            self.restart,
+            self.restart_reason,
             Some(RestartReason::SpecChanged | RestartReason::AllContainers)
         )
     }
@@ -120,7 +121,7 @@ impl ContainerStatus {
         if is_init && self.exit_code == 0 {
             return false;
         }
-        self.restart.is_some()
+        self.restart_reason.is_some()
             || container.should_restart_after_exit(self.exit_code, pod.spec.restart_policy)
     }
 }
@@ -141,19 +142,23 @@ impl PodRuntimeStatus {
     }
 
     /// The newest container of this name, in any sandbox.
-    pub fn latest(&self, name: &str) -> Option<&ContainerStatus> {
+    pub fn latest_container(&self, name: &str) -> Option<&ContainerStatus> {
         self.containers.iter().find(|c| c.name == name)
     }
 
     /// The newest container of this name in a sandbox.
-    pub fn latest_in(&self, sandbox_id: &str, name: &str) -> Option<&ContainerStatus> {
+    pub fn latest_container_in_sandbox(
+        &self,
+        sandbox_id: &str,
+        name: &str,
+    ) -> Option<&ContainerStatus> {
         self.containers
             .iter()
             .find(|c| c.name == name && c.sandbox_id == sandbox_id)
     }
 
     /// The running containers, including containers in an unknown state, which may be running.
-    pub fn running(&self) -> impl Iterator<Item = &ContainerStatus> {
+    pub fn running_containers(&self) -> impl Iterator<Item = &ContainerStatus> {
         self.containers
             .iter()
             .filter(|c| matches!(c.state, ContainerState::Running | ContainerState::Unknown))
@@ -172,7 +177,7 @@ pub struct RuntimeStatusCache {
     exited_containers: HashMap<String, ContainerStatus>,
 }
 
-fn time(nanos: i64) -> Option<Timestamp> {
+fn timestamp_from_nanos(nanos: i64) -> Option<Timestamp> {
     // The runtime reports an unset time as 0 or as the year 1.
     (nanos > 0)
         .then(|| Timestamp::from_nanosecond(nanos.into()).ok())
@@ -232,7 +237,7 @@ pub async fn read(
             ready,
             attempt,
             ips,
-            created_at: time(sandbox.created_at).unwrap_or_default(),
+            created_at: timestamp_from_nanos(sandbox.created_at).unwrap_or_default(),
             id: sandbox.id,
         });
     }
@@ -299,7 +304,7 @@ fn container_status(sandbox_id: String, status: cri::ContainerStatus) -> Contain
         cri::ContainerState::ContainerUnknown => ContainerState::Unknown,
     };
     let annotation = |k: &str| status.annotations.get(k).cloned().unwrap_or_default();
-    let message_path = annotation(MESSAGE_PATH_ANNOTATION);
+    let message_path = annotation(TERMINATION_MESSAGE_PATH_ANNOTATION);
     let metadata = status.metadata.clone().unwrap_or_default();
     ContainerStatus {
         sandbox_id,
@@ -311,9 +316,9 @@ fn container_status(sandbox_id: String, status: cri::ContainerStatus) -> Contain
         attempt: metadata.attempt,
         state,
         hash: annotation(HASH_ANNOTATION),
-        created_at: time(status.created_at).unwrap_or_default(),
-        started_at: time(status.started_at),
-        finished_at: time(status.finished_at),
+        created_at: timestamp_from_nanos(status.created_at).unwrap_or_default(),
+        started_at: timestamp_from_nanos(status.started_at),
+        finished_at: timestamp_from_nanos(status.finished_at),
         exit_code: status.exit_code,
         image: status
             .image
@@ -331,16 +336,16 @@ fn container_status(sandbox_id: String, status: cri::ContainerStatus) -> Contain
             .iter()
             .find(|m| m.container_path == message_path)
             .map(|m| m.host_path.clone()),
-        falls_back_to_logs_on_error: annotation(MESSAGE_POLICY_ANNOTATION)
+        falls_back_to_logs_on_error: annotation(TERMINATION_MESSAGE_POLICY_ANNOTATION)
             == "FallbackToLogsOnError",
         grace_seconds: annotation(GRACE_PERIOD_ANNOTATION).parse().unwrap_or(30),
-        round: annotation(RESTART_ROUND_ANNOTATION).parse().unwrap_or(0),
+        restart_round: annotation(RESTART_ROUND_ANNOTATION).parse().unwrap_or(0),
         is_from_earlier_restart_round: false,
         reason: status.reason,
         message: status.message,
         log_path: status.log_path,
         user: status.user.and_then(|u| u.linux),
         id: status.id,
-        restart: None,
+        restart_reason: None,
     }
 }

@@ -16,7 +16,7 @@ pub enum SecurityError {
     #[error(
         "container has runAsNonRoot and image will run as root (pod: \"{pod}\", container: {container})"
     )]
-    Root {
+    RunsAsRoot {
         /// The pod.
         pod: String,
         /// The container.
@@ -26,7 +26,7 @@ pub enum SecurityError {
     #[error(
         "container has runAsNonRoot and image has non-numeric user ({user}), cannot verify user is non-root (pod: \"{pod}\", container: {container})"
     )]
-    UnknownUser {
+    NonNumericUser {
         /// The user's name.
         user: String,
         /// The pod.
@@ -106,11 +106,11 @@ fn selinux(o: Option<&SeLinuxOptions>) -> Option<cri::SeLinuxOption> {
     })
 }
 
-fn int(value: Option<i64>) -> Option<cri::Int64Value> {
+fn int64_value(value: Option<i64>) -> Option<cri::Int64Value> {
     value.map(|value| cri::Int64Value { value })
 }
 
-fn groups(pod: &Pod) -> Vec<i64> {
+fn supplemental_groups(pod: &Pod) -> Vec<i64> {
     let Some(s) = &pod.spec.security_context else {
         return Vec::new();
     };
@@ -137,12 +137,14 @@ pub fn sandbox(pod: &Pod, seccomp_dir: &Path) -> cri::LinuxSandboxSecurityContex
     cri::LinuxSandboxSecurityContext {
         namespace_options: Some(namespaces(pod)),
         selinux_options: selinux(pod_context.se_linux_options.as_ref()),
-        run_as_user: int(pod_context.run_as_user),
-        run_as_group: int(pod_context
-            .run_as_group
-            .filter(|_| pod_context.run_as_user.is_some())),
+        run_as_user: int64_value(pod_context.run_as_user),
+        run_as_group: int64_value(
+            pod_context
+                .run_as_group
+                .filter(|_| pod_context.run_as_user.is_some()),
+        ),
         readonly_rootfs: false,
-        supplemental_groups: groups(pod),
+        supplemental_groups: supplemental_groups(pod),
         supplemental_groups_policy: groups_policy(pod).into(),
         privileged: pod.all_containers().any(privileged),
         seccomp: Some(
@@ -204,15 +206,15 @@ pub fn container(
                 .as_ref()
                 .or(pod_context.se_linux_options.as_ref()),
         ),
-        run_as_user: int(user),
+        run_as_user: int64_value(user),
         run_as_username: if has_named_user && run_as_group.is_some() {
             image.username.clone()
         } else {
             String::new()
         },
-        run_as_group: int(run_as_group),
+        run_as_group: int64_value(run_as_group),
         readonly_rootfs: context.read_only_root_filesystem == Some(true),
-        supplemental_groups: groups(pod),
+        supplemental_groups: supplemental_groups(pod),
         supplemental_groups_policy: groups_policy(pod).into(),
         no_new_privs: forbids_new_privileges(&context),
         masked_paths,
@@ -235,7 +237,7 @@ fn check_not_root(
     user: Option<i64>,
     image: &cri::Image,
 ) -> Result<(), SecurityError> {
-    let root = || SecurityError::Root {
+    let root = || SecurityError::RunsAsRoot {
         pod: pod.key(),
         container: container.name.clone(),
     };
@@ -244,7 +246,7 @@ fn check_not_root(
         (Some(_), _) => Ok(()),
         (None, _) if !image.username.is_empty() => {
             let user = image.username.clone();
-            Err(SecurityError::UnknownUser {
+            Err(SecurityError::NonNumericUser {
                 user,
                 pod: pod.key(),
                 container: container.name.clone(),
@@ -270,7 +272,7 @@ mod tests {
             .expect("a pod")
     }
 
-    fn of(
+    fn container_context(
         spec: Value,
         image: &cri::Image,
     ) -> Result<cri::LinuxContainerSecurityContext, SecurityError> {
@@ -287,7 +289,7 @@ mod tests {
 
     #[test]
     fn fields_of_the_container_override_those_of_the_pod() {
-        let c = of(
+        let c = container_context(
             json!({
                 "securityContext": {"runAsUser": 1000, "fsGroup": 7, "seccompProfile": {"type": "RuntimeDefault"}},
                 "containers": [{"name": "c", "securityContext": {
@@ -313,11 +315,11 @@ mod tests {
         let spec =
             json!({"securityContext": {"runAsNonRoot": true}, "containers": [{"name": "c"}]});
         let root = cri::Image {
-            uid: int(Some(0)),
+            uid: int64_value(Some(0)),
             ..cri::Image::default()
         };
         let user = cri::Image {
-            uid: int(Some(7)),
+            uid: int64_value(Some(7)),
             ..cri::Image::default()
         };
         let named = cri::Image {
@@ -325,13 +327,13 @@ mod tests {
             ..cri::Image::default()
         };
         assert!(matches!(
-            of(spec.clone(), &root),
-            Err(SecurityError::Root { .. })
+            container_context(spec.clone(), &root),
+            Err(SecurityError::RunsAsRoot { .. })
         ));
-        assert!(of(spec.clone(), &user).is_ok());
+        assert!(container_context(spec.clone(), &user).is_ok());
         assert!(matches!(
-            of(spec, &named),
-            Err(SecurityError::UnknownUser { .. })
+            container_context(spec, &named),
+            Err(SecurityError::NonNumericUser { .. })
         ));
     }
 

@@ -39,11 +39,11 @@ use crate::volumes::UsedClaims;
 
 mod access;
 mod cadvisor;
+mod cgroup_usage;
 mod channel_protocol;
 mod configz;
 mod container_logs;
 mod containers;
-mod group_usage;
 mod node_logs;
 mod peer;
 mod port_forward;
@@ -59,7 +59,7 @@ mod streams;
 mod summary_details;
 
 use access::AccessControl;
-use group_usage::StatsSources;
+use cgroup_usage::StatsSources;
 use peer::Peer;
 use router::ServerState;
 
@@ -118,7 +118,7 @@ pub async fn serve(
     let state = Arc::new(ServerState {
         node_name: config.node_name.clone(),
         access: AccessControl::new(&config.node_name, api, Arc::new(SystemClock)),
-        node: StatsSources {
+        stats_sources: StatsSources {
             cgroups: sources.cgroups,
             host: sources.host,
             claims: sources.claims,
@@ -131,10 +131,10 @@ pub async fn serve(
         runtime: runtime.clone(),
         pods: sources.pods,
         tasks: tasks.clone(),
-        requests: router::requests_metric(&sources.metrics),
+        request_counter: router::requests_metric(&sources.metrics),
         metrics: sources.metrics,
         probe_metrics: sources.probe_metrics,
-        streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+        stream_permits: Arc::new(Semaphore::new(STREAMS_MAX)),
     });
     let server = Server {
         state,
@@ -175,14 +175,14 @@ impl Server {
             tasks.spawn_transient("kubelet server connection", async move {
                 tokio::select! {
                     () = token.cancelled() => {}
-                    () = server.connection(tcp, &token) => {}
+                    () = server.serve_connection(tcp, &token) => {}
                 }
                 drop(permit);
             });
         }
     }
 
-    async fn connection(&self, tcp: TcpStream, token: &CancellationToken) {
+    async fn serve_connection(&self, tcp: TcpStream, token: &CancellationToken) {
         if let Err(e) = tcp.set_nodelay(true) {
             tracing::debug!(error = %e, "a connection failed before the handshake");
             return;
@@ -197,7 +197,7 @@ impl Server {
             Err(_) => return,
         };
         let (_, session) = stream.get_ref();
-        let peer = Peer::of(session.peer_certificates());
+        let peer = Peer::from_certificates(session.peer_certificates());
         let is_http2 = session.alpn_protocol() == Some(b"h2");
         let has_access = Arc::new(AtomicBool::new(
             peer.user_at(jiff::Timestamp::now()).is_some(),

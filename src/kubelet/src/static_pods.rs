@@ -28,11 +28,11 @@ pub(crate) fn key_of(metadata: &ObjectMeta) -> PodKey {
 #[derive(Default)]
 pub(crate) struct StaticPods {
     /// The pods that should run. The lock is held while one of them is started, terminated or changed.
-    pub(crate) wanted: Mutex<BTreeMap<PodKey, Arc<StaticPod>>>,
+    pub(crate) desired_pods: Mutex<BTreeMap<PodKey, Arc<StaticPod>>>,
     /// The UID and the last written status of each mirror pod.
     pub(crate) mirror_statuses: Mutex<HashMap<PodKey, (String, Value)>>,
     /// The progress of the kubelet's startup.
-    pub(crate) start: watch::Sender<StartProgress>,
+    pub(crate) start_progress: watch::Sender<StartProgress>,
 }
 
 /// The progress of the kubelet's startup. Static pods start once both the manifests and the running pods are known.
@@ -49,12 +49,12 @@ pub(crate) struct StartProgress {
 impl StaticPods {
     /// Whether a manifest defines the pod with this UID.
     pub(crate) fn has_pod(&self, uid: &str) -> bool {
-        self.wanted.lock().values().any(|w| w.uid() == uid)
+        self.desired_pods.lock().values().any(|w| w.uid() == uid)
     }
 
     /// Whether a manifest defines a different pod with the same namespace and name.
-    pub(crate) fn replaces(&self, metadata: &ObjectMeta) -> bool {
-        let wanted = self.wanted.lock();
+    pub(crate) fn has_replacement_for(&self, metadata: &ObjectMeta) -> bool {
+        let wanted = self.desired_pods.lock();
         wanted
             .get(&key_of(metadata))
             .is_some_and(|w| w.uid() != metadata.uid)
@@ -64,14 +64,18 @@ impl StaticPods {
     pub(crate) async fn wait_for_manifests(&self) {
         // This cannot fail: the sender is a field of `self`.
         let _ = self
-            .start
+            .start_progress
             .subscribe()
             .wait_for(|s| s.has_read_manifests)
             .await;
     }
 
     /// Waits until any manifest defines a pod.
-    pub(crate) async fn wait_for_pod(&self) {
-        let _ = self.start.subscribe().wait_for(|s| s.has_static_pods).await;
+    pub(crate) async fn wait_for_any_pod(&self) {
+        let _ = self
+            .start_progress
+            .subscribe()
+            .wait_for(|s| s.has_static_pods)
+            .await;
     }
 }

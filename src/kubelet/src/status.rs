@@ -21,7 +21,7 @@ mod conditions;
 mod lost;
 
 use conditions::conditions;
-use lost::lost;
+use lost::vanished_state;
 
 /// A resize that the node has granted and that is not applied completely.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub struct StatusInput<'a> {
     /// The restart times of crashed containers that are in backoff, by name.
     pub restart_at: &'a HashMap<String, Timestamp>,
     /// The resources that the running containers have.
-    pub applied: &'a PodResources,
+    pub applied_resources: &'a PodResources,
     /// The progress of a change of resources.
     pub resize: Option<&'a ResizeProgress>,
     /// The node's addresses.
@@ -59,7 +59,7 @@ impl StatusInput<'_> {
     }
 
     fn vanished_exit_code(&self, container: &Container) -> Option<i32> {
-        crate::vanished::final_exit_code(self.pod, self.observed(), container)
+        crate::lost_containers::final_exit_code(self.pod, self.observed(), container)
     }
 }
 
@@ -125,8 +125,8 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
     }
     if let Some(allocated) = &spec.resources {
         let mut pod_level = json!({});
-        let applied = input.applied.pod.as_ref().unwrap_or(allocated);
-        resources(&mut pod_level, allocated, applied);
+        let applied = input.applied_resources.pod.as_ref().unwrap_or(allocated);
+        add_resources(&mut pod_level, allocated, applied);
         pod_status.extend(pod_level.as_object().cloned().unwrap_or_default());
     }
     if !ephemeral.is_empty() {
@@ -158,7 +158,7 @@ fn has_created_containers(input: &StatusInput<'_>) -> bool {
 }
 
 fn phase(input: &StatusInput<'_>) -> &'static str {
-    let is_terminated = matches!(input.state.worker, PodWorkerState::Terminated { .. });
+    let is_terminated = matches!(input.state.worker_state, PodWorkerState::Terminated { .. });
     let phase = match phase_of_containers(input) {
         // A pod that is deleted before all its containers have run has failed. Jobs wait for a terminal phase to replace it.
         "Pending" | "Running" if is_terminated && input.pod.metadata.is_deleting() => "Failed",
@@ -184,7 +184,7 @@ fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
         Some("Succeeded") => return "Succeeded",
         _ => {}
     }
-    let is_stopped = input.observed().running().next().is_none();
+    let is_stopped = input.observed().running_containers().next().is_none();
     if input.state.failure.is_some() && is_stopped {
         return "Failed";
     }
@@ -192,10 +192,10 @@ fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
     let latest: Vec<Option<&ContainerStatus>> = spec
         .containers
         .iter()
-        .map(|c| input.observed().latest(&c.name))
+        .map(|c| input.observed().latest_container(&c.name))
         .collect();
     let exited = |c: &Container| {
-        let latest = input.observed().latest(&c.name);
+        let latest = input.observed().latest_container(&c.name);
         latest.filter(|s| s.state == ContainerState::Exited)
     };
     let is_completed = |c: &Container| {
@@ -238,11 +238,11 @@ fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
     }
 }
 
-fn running(status: &ContainerStatus) -> Value {
+fn running_state(status: &ContainerStatus) -> Value {
     json!({"running": {"startedAt": time_text(status.started_at.unwrap_or(status.created_at))}})
 }
 
-fn terminated(input: &StatusInput<'_>, status: &ContainerStatus) -> Value {
+fn terminated_state(input: &StatusInput<'_>, status: &ContainerStatus) -> Value {
     let reason = match (status.reason.as_str(), status.exit_code) {
         ("", 0) => "Completed",
         ("", _) => "Error",
@@ -271,7 +271,7 @@ fn runtime_id(id: &str) -> String {
     format!("containerd://{id}")
 }
 
-fn waiting(input: &StatusInput<'_>, container: &Container) -> Value {
+fn waiting_state(input: &StatusInput<'_>, container: &Container) -> Value {
     if let Some(f) = input.state.start_failure(&container.name) {
         let mut v = json!({"reason": f.reason.reason});
         if !f.reason.message.is_empty() {
@@ -293,11 +293,11 @@ fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
     if let Some(status) = status.as_object_mut() {
         status.remove("resources");
     }
-    let written = input.pod.container_status(&container.name);
-    match input.observed().latest(&container.name) {
+    let last_written = input.pod.container_status(&container.name);
+    match input.observed().latest_container(&container.name) {
         // The pod's restart policy does not apply, so an exit is final.
         Some(latest) if latest.state == ContainerState::Exited => {
-            status["state"] = terminated(input, latest);
+            status["state"] = terminated_state(input, latest);
             status["lastState"] = json!({});
             return status;
         }
@@ -305,15 +305,16 @@ fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
         // An ephemeral container is removed with its sandbox, and is not recreated in the next sandbox. Without a recorded exit it is
         // reported as lost (`ContainerStatusUnknown`).
         None => {
-            if let Some(recorded) = written.filter(|recorded| recorded.was_created()) {
+            if let Some(recorded) = last_written.filter(|recorded| recorded.was_created()) {
                 let id = recorded.container_id.as_deref().unwrap_or_default();
                 status["containerID"] = id.into();
-                status["state"] = lost(id);
+                status["state"] = vanished_state(id);
             }
         }
     }
     // The API server refuses a status in which a terminated ephemeral container has another state.
-    if let Some(recorded) = written.filter(|recorded| recorded.state["terminated"].is_object()) {
+    if let Some(recorded) = last_written.filter(|recorded| recorded.state["terminated"].is_object())
+    {
         status["state"] = recorded.state.clone();
     }
     status
@@ -327,7 +328,7 @@ fn is_restarted_despite_policy(
     status: &ContainerStatus,
 ) -> bool {
     let pod = input.pod;
-    status.restart.is_some()
+    status.restart_reason.is_some()
         && status.should_be_restarted(pod, container)
         && !container.should_restart_after_exit(status.exit_code, pod.spec.restart_policy)
         && !pod.metadata.is_deleting()
@@ -339,7 +340,7 @@ fn is_restarted_despite_policy(
 fn container_status(input: &StatusInput<'_>, container: &Container, is_init: bool) -> Value {
     let latest = input
         .observed()
-        .latest(&container.name)
+        .latest_container(&container.name)
         .filter(|s| s.state != ContainerState::Created);
     // While the next container is being created, the previous container is the newest one that has exited.
     let previous = input.observed().containers.iter().find(|o| {
@@ -347,11 +348,11 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
             && o.state == ContainerState::Exited
             && latest.is_none_or(|s| o.attempt < s.attempt)
     });
-    let written = input.pod.container_status(&container.name);
-    let vanished = written.filter(|_| input.vanished_exit_code(container).is_some());
+    let last_written = input.pod.container_status(&container.name);
+    let vanished = last_written.filter(|_| input.vanished_exit_code(container).is_some());
     if latest.is_none()
         && (input.pod.is_terminal() || vanished.is_some())
-        && let Some(s) = written.and_then(lost::final_status)
+        && let Some(s) = last_written.and_then(lost::final_status)
     {
         return s;
     }
@@ -359,19 +360,19 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
         .restart_at
         .get(&container.name)
         .filter(|at| **at > input.now);
-    let mut last_state = previous.map_or_else(|| json!({}), |p| terminated(input, p));
+    let mut last_state = previous.map_or_else(|| json!({}), |p| terminated_state(input, p));
     let probes = latest
         .and_then(|s| input.probes.get(&s.id))
         .cloned()
         .unwrap_or_default();
     let mut state = match latest {
         None => vanished.map_or_else(
-            || waiting(input, container),
-            |recorded| lost(recorded.container_id.as_deref().unwrap_or_default()),
+            || waiting_state(input, container),
+            |recorded| vanished_state(recorded.container_id.as_deref().unwrap_or_default()),
         ),
-        Some(s) if s.state == ContainerState::Running => running(s),
-        Some(s) if s.state == ContainerState::Unknown => lost(&runtime_id(&s.id)),
-        Some(s) => terminated(input, s),
+        Some(s) if s.state == ContainerState::Running => running_state(s),
+        Some(s) if s.state == ContainerState::Unknown => vanished_state(&runtime_id(&s.id)),
+        Some(s) => terminated_state(input, s),
     };
     // A container that will be restarted is waiting, and its termination is its last state.
     if let Some(s) = latest.filter(|s| s.state == ContainerState::Exited) {
@@ -389,22 +390,22 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
             && s.should_be_restarted(input.pod, container)
         {
             last_state = state;
-            state = waiting(input, container);
+            state = waiting_state(input, container);
         } else if s.is_from_earlier_restart_round && !input.pod.metadata.is_deleting() {
             last_state = state;
             state = json!({"waiting": {"reason": "RestartingAllContainers"}});
         } else if is_restarted_despite_policy(input, container, s) {
             last_state = state;
-            state = waiting(input, container);
+            state = waiting_state(input, container);
         }
     }
     if last_state.as_object().is_none_or(Map::is_empty)
         && vanished.is_none()
-        && let Some(recorded) = written
+        && let Some(recorded) = last_written
     {
-        let known = lost::last_state(latest, recorded);
-        if known.is_object() {
-            last_state = known;
+        let recorded_last_state = lost::last_state(latest, recorded);
+        if recorded_last_state.is_object() {
+            last_state = recorded_last_state;
         }
     }
     let is_running = latest.is_some_and(|s| s.state == ContainerState::Running);
@@ -422,7 +423,7 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
         "imageID": latest.map(|s| s.image_ref.as_str()).unwrap_or_default(),
         "ready": ready,
         "started": is_running && (is_init || probes.started),
-        "restartCount": latest.map_or_else(|| written.map_or(0, |recorded| recorded.restart_count), |s| s.attempt),
+        "restartCount": latest.map_or_else(|| last_written.map_or(0, |recorded| recorded.restart_count), |s| s.attempt),
         "state": state,
         "lastState": last_state,
     });
@@ -437,16 +438,16 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
     if let Some(s) = latest {
         out["containerID"] = runtime_id(&s.id).into();
         let applied = input
-            .applied
+            .applied_resources
             .containers
             .get(&container.name)
             .filter(|_| is_running);
-        resources(
+        add_resources(
             &mut out,
             &container.resources,
             applied.unwrap_or(&container.resources),
         );
-    } else if let Some(recorded) = written.filter(|recorded| recorded.was_created()) {
+    } else if let Some(recorded) = last_written.filter(|recorded| recorded.was_created()) {
         // The old ID is kept so that the next container continues the restart count.
         out["containerID"] = recorded.container_id.as_deref().into();
     }
@@ -469,7 +470,7 @@ fn mount_status(mount: &VolumeMount, features: &PodRuntimeFeatures) -> Value {
 }
 
 /// Adds the allocated and the applied resources of a container or pod.
-fn resources(status: &mut Value, allocated: &Resources, applied: &Resources) {
+fn add_resources(status: &mut Value, allocated: &Resources, applied: &Resources) {
     if !allocated.requests.is_empty() {
         status["allocatedResources"] = json!(allocated.requests);
     }

@@ -62,7 +62,7 @@ impl SwapPolicy<'_> {
             let limit = self.limit_bytes(pod, container).to_string();
             resources.unified.insert("memory.swap.max".into(), limit);
         }
-        if !self.config.kills_single_process {
+        if !self.config.single_process_oom_kill {
             resources
                 .unified
                 .insert("memory.oom.group".into(), "1".into());
@@ -115,7 +115,7 @@ mod tests {
         }
     }
 
-    fn limited(machine: &MachineInfo) -> SwapPolicy<'_> {
+    fn limited_swap_policy(machine: &MachineInfo) -> SwapPolicy<'_> {
         SwapPolicy {
             config: MemoryConfig {
                 swap_behavior: SwapBehavior::LimitedSwap,
@@ -134,11 +134,11 @@ mod tests {
         serde_json::from_value(json!({"spec": spec})).expect("a pod")
     }
 
-    fn requesting(memory: &str) -> Pod {
+    fn pod_requesting(memory: &str) -> Pod {
         pod(&json!({"requests": {"memory": memory}}))
     }
 
-    fn applied(policy: SwapPolicy<'_>, pod: &Pod) -> cri::LinuxContainerResources {
+    fn applied_resources(policy: SwapPolicy<'_>, pod: &Pod) -> cri::LinuxContainerResources {
         let mut resources = cri::LinuxContainerResources {
             memory_limit_in_bytes: 4096,
             ..cri::LinuxContainerResources::default()
@@ -150,41 +150,48 @@ mod tests {
     #[test]
     fn only_burstable_containers_get_a_share_of_the_swap_space() {
         let machine = machine();
-        let mut policy = limited(&machine);
-        let swap = |policy, pod: &Pod| applied(policy, pod).unified["memory.swap.max"].clone();
-        assert_eq!(swap(policy, &requesting("1Gi")), (256 << 20).to_string());
-        let mut critical = requesting("1Gi");
+        let mut policy = limited_swap_policy(&machine);
+        let swap =
+            |policy, pod: &Pod| applied_resources(policy, pod).unified["memory.swap.max"].clone();
+        assert_eq!(
+            swap(policy, &pod_requesting("1Gi")),
+            (256 << 20).to_string()
+        );
+        let mut critical = pod_requesting("1Gi");
         critical.is_static = true;
         let limited = pod(&json!({"limits": {"memory": "1Gi"}}));
-        for pod in [critical, limited, pod(&json!({})), requesting("9Gi")] {
+        for pod in [critical, limited, pod(&json!({})), pod_requesting("9Gi")] {
             assert_eq!(swap(policy, &pod), "0");
         }
         policy.config.swap_behavior = SwapBehavior::NoSwap;
-        assert_eq!(swap(policy, &requesting("1Gi")), "0");
+        assert_eq!(swap(policy, &pod_requesting("1Gi")), "0");
     }
 
     #[test]
-    fn only_settings_that_the_kernel_has_are_made() {
-        let (machine, pod) = (machine(), requesting("1Gi"));
-        let mut policy = limited(&machine);
+    fn only_settings_that_the_kernel_supports_are_applied() {
+        let (machine, pod) = (machine(), pod_requesting("1Gi"));
+        let mut policy = limited_swap_policy(&machine);
         policy.controller.supports_swap_limit = false;
-        let keys: Vec<String> = applied(policy, &pod).unified.into_keys().collect();
+        let keys: Vec<String> = applied_resources(policy, &pod)
+            .unified
+            .into_keys()
+            .collect();
         assert_eq!(keys, ["memory.oom.group"]);
-        policy.config.kills_single_process = true;
-        assert!(applied(policy, &pod).unified.is_empty());
+        policy.config.single_process_oom_kill = true;
+        assert!(applied_resources(policy, &pod).unified.is_empty());
         policy.controller = MemoryController {
             is_cgroup_v2: false,
             supports_swap_limit: true,
         };
-        let v1 = applied(policy, &pod);
+        let v1 = applied_resources(policy, &pod);
         assert_eq!((v1.memory_swap_limit_in_bytes, v1.unified.len()), (4096, 0));
     }
 
     #[test]
     fn the_request_of_a_container_with_swap_space_changes_only_with_a_restart() {
         let machine = machine();
-        let policy = limited(&machine);
-        let (mut old, new) = (requesting("1Gi"), requesting("2Gi"));
+        let policy = limited_swap_policy(&machine);
+        let (mut old, new) = (pod_requesting("1Gi"), pod_requesting("2Gi"));
         assert!(policy.resize_rejection(&old, &old).is_none());
         assert!(policy.resize_rejection(&old, &new).is_some());
         let restart = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);

@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::join_all;
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_host::cgroups::{CgroupError, Cgroups};
 
 use crate::cri::{Runtime, RuntimeError, v1 as cri};
-use crate::pod::resources::pods_cgroup;
+use crate::pod::resources::kubepods_cgroup;
 
 /// The time for killed processes to leave their control group.
 const CGROUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,7 +25,11 @@ pub async fn remove_pods(socket: &Path) -> Result<(), RuntimeError> {
     let sandboxes = runtime.list_pod_sandbox(request).await?.items;
     join_all(sandboxes.into_iter().map(|s| async move {
         if let Err(e) = remove(runtime, s.id.clone()).await {
-            tracing::warn!(sandbox = s.id, error = chain(&e), "cannot remove a sandbox");
+            tracing::warn!(
+                sandbox = s.id,
+                error = error_chain(&e),
+                "cannot remove a sandbox"
+            );
         }
     }))
     .await;
@@ -53,7 +57,7 @@ pub fn volume_mount_dirs(root_dir: &Path) -> Vec<PathBuf> {
 /// A control group still has processes after the timeout.
 pub async fn remove_cgroups(cgroups: &dyn Cgroups, cgroup_root: &str) -> Result<(), CgroupError> {
     let deadline = tokio::time::Instant::now() + CGROUP_TIMEOUT;
-    let group = pods_cgroup(cgroup_root);
+    let group = kubepods_cgroup(cgroup_root);
     loop {
         match cgroups.remove(&group) {
             Err(_) if tokio::time::Instant::now() < deadline => {

@@ -21,10 +21,10 @@ const LOG_LINES_MAX: usize = 80;
 pub fn read(
     pod: &Pod,
     observed: &PodRuntimeStatus,
-    known: &mut HashMap<String, String>,
+    messages: &mut HashMap<String, String>,
     config: &Config,
 ) {
-    known.retain(|id, _| {
+    messages.retain(|id, _| {
         observed
             .containers
             .iter()
@@ -35,7 +35,7 @@ pub fn read(
         .iter()
         .filter(|container| container.state == ContainerState::Exited)
     {
-        if known.contains_key(&container.id) {
+        if messages.contains_key(&container.id) {
             continue;
         }
         let mut text = container
@@ -58,7 +58,7 @@ pub fn read(
             };
             text = end_of_log(&tail(&log, LOG_BYTES_MAX * 2));
         }
-        known.insert(
+        messages.insert(
             container.id.clone(),
             String::from_utf8_lossy(&text).into_owned(),
         );
@@ -91,7 +91,7 @@ fn end_of_log(file: &[u8]) -> Vec<u8> {
     for l in &lines[lines.len().saturating_sub(LOG_LINES_MAX)..] {
         out.extend_from_slice(l.text);
         // The last line can lack its newline.
-        out.extend(l.full.then_some(b'\n'));
+        out.extend(l.is_full.then_some(b'\n'));
     }
     let bytes_max = usize::try_from(LOG_BYTES_MAX).unwrap_or(usize::MAX);
     out.split_off(out.len().saturating_sub(bytes_max))
@@ -126,15 +126,15 @@ mod tests {
             sandboxes: vec![],
             containers: vec![container("a", Some(path(&file))), container("b", None)],
         };
-        let mut known = HashMap::new();
+        let mut messages = HashMap::new();
         read(
             &Pod::default(),
             &observed,
-            &mut known,
+            &mut messages,
             &crate::testing::config(),
         );
         assert_eq!(
-            (known["a"].as_str(), known["b"].as_str()),
+            (messages["a"].as_str(), messages["b"].as_str()),
             ("bye", "one\ntwo words")
         );
     }

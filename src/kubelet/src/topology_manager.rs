@@ -31,11 +31,11 @@ impl Hint {
     };
 
     /// The number of NUMA nodes in the hint; `None` if it accepts any.
-    fn width(&self) -> Option<u32> {
+    fn node_count(&self) -> Option<u32> {
         self.nodes.map(NumaMask::count)
     }
 
-    fn and(self, other: Hint) -> Hint {
+    fn intersect(self, other: Hint) -> Hint {
         let both = self.nodes.zip(other.nodes);
         let common = both.map(|(a, b)| a.intersection(b));
         Hint {
@@ -102,19 +102,21 @@ pub(crate) fn merge(
     let mut merged = BTreeSet::from([Hint::ANY]);
     for hints in &mut resources {
         if is_single {
-            hints.retain(|h| h.is_preferred && h.width() == Some(1));
+            hints.retain(|h| h.is_preferred && h.node_count() == Some(1));
         }
         if hints.is_empty() {
             hints.push(Hint::default());
         }
-        let combined = merged.iter().flat_map(|a| hints.iter().map(|b| a.and(*b)));
-        merged = combined.filter(|h| h.width() != Some(0)).collect();
+        let combined = merged
+            .iter()
+            .flat_map(|a| hints.iter().map(|b| a.intersect(*b)));
+        merged = combined.filter(|h| h.node_count() != Some(0)).collect();
     }
     // Without a preferred combination, the best hint has as many NUMA nodes as the most demanding resource needs.
-    let narrowest = |hints: &Vec<Hint>| hints.iter().filter_map(Hint::width).min();
+    let narrowest = |hints: &Vec<Hint>| hints.iter().filter_map(Hint::node_count).min();
     let needed = resources.iter().filter_map(narrowest).max().unwrap_or(0);
     let rank = |h: &Hint| {
-        let width = h.width().unwrap_or(machine.count());
+        let width = h.node_count().unwrap_or(machine.count());
         let ideal = if h.is_preferred { 0 } else { needed };
         (
             !h.is_preferred,
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn each_policy_accepts_its_part_of_the_best_hints() {
+    fn stricter_policies_accept_fewer_merged_hints() {
         // The hints of each resource, the best one, and how many of the policies accept it.
         let cases: [(&[&str], &str, usize); 9] = [
             (&[], "!", 3),
@@ -163,11 +165,11 @@ mod tests {
             (&["0! 1!", ""], "0", 1),
             (&["012! 123!", "0! 2! 02 23"], "02", 1),
         ];
-        for (resources, best, accepting) in cases {
-            for (at, policy) in [BestEffort, Restricted, SingleNumaNode].iter().enumerate() {
+        for (resources, best, accepting_policy_count) in cases {
+            for (index, policy) in [BestEffort, Restricted, SingleNumaNode].iter().enumerate() {
                 let hints = resources.iter().copied().map(list).collect();
                 let merged = merge(*policy, NumaMask::of(0..4), hints);
-                let want = (at < accepting).then(|| hint(best));
+                let want = (index < accepting_policy_count).then(|| hint(best));
                 assert_eq!(merged, want, "{policy:?} {resources:?}");
             }
         }
@@ -182,12 +184,12 @@ mod tests {
 
     #[test]
     fn hints_are_preferred_if_an_empty_machine_needs_as_many_nodes() {
-        let on = |nodes: &[u32]| nodes.iter().map(|n| NumaMask::of([*n])).collect();
+        let units_on_nodes = |nodes: &[u32]| nodes.iter().map(|n| NumaMask::of([*n])).collect();
         let hints = |free: &[u32], reusable: &[u32], count| {
             let units = ResourceNumaAffinity {
-                all: on(&[0, 0, 1, 1]),
-                free: on(free),
-                reusable: on(reusable),
+                all: units_on_nodes(&[0, 0, 1, 1]),
+                free: units_on_nodes(free),
+                reusable: units_on_nodes(reusable),
             };
             units.hints(NumaMask::of(0..3), count)
         };

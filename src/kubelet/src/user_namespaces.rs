@@ -55,7 +55,7 @@ impl IdRange {
         }]
     }
 
-    fn set_in(self, namespaces: Option<&mut cri::NamespaceOption>) {
+    fn apply_to_namespace_options(self, namespaces: Option<&mut cri::NamespaceOption>) {
         if let Some(n) = namespaces {
             n.userns_options = Some(cri::UserNamespace {
                 mode: cri::NamespaceMode::Pod.into(),
@@ -71,7 +71,7 @@ impl IdRange {
             .linux
             .as_mut()
             .and_then(|l| l.security_context.as_mut());
-        self.set_in(security.and_then(|s| s.namespace_options.as_mut()));
+        self.apply_to_namespace_options(security.and_then(|s| s.namespace_options.as_mut()));
     }
 
     /// Puts a container into the user namespace. Its mounts are idmapped: files have the same owners in it as on the disk.
@@ -80,7 +80,7 @@ impl IdRange {
             .linux
             .as_mut()
             .and_then(|l| l.security_context.as_mut());
-        self.set_in(security.and_then(|s| s.namespace_options.as_mut()));
+        self.apply_to_namespace_options(security.and_then(|s| s.namespace_options.as_mut()));
         for mount in &mut container.mounts {
             (mount.uid_mappings, mount.gid_mappings) = (self.mappings(), self.mappings());
         }
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn larger_ranges_leave_out_the_ids_of_running_pods() {
+    fn a_pool_with_larger_ranges_skips_the_ids_of_running_pods() {
         let used = [IdRange {
             first: 3 * IDS,
             count: IDS,

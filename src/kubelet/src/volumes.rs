@@ -26,12 +26,13 @@ use crate::pod::{Container, Pod};
 use crate::root_dir::RootDir;
 
 pub mod atomic_writer;
-mod claimed;
+mod claim_volumes;
 mod claims;
 mod container_mounts;
 pub(crate) mod csi;
 mod disk_mount;
 pub mod empty_dir;
+pub(crate) mod existence_marker;
 mod expanded_sizes;
 pub mod host_path;
 mod host_tools;
@@ -47,9 +48,8 @@ pub(crate) mod size_limits;
 pub mod subpath;
 pub mod token;
 mod usage;
-pub(crate) mod use_record;
 
-pub(crate) use claimed::uses_claim;
+pub(crate) use claim_volumes::uses_claim;
 pub use container_mounts::devices;
 pub use csi::DriverError;
 
@@ -124,7 +124,7 @@ pub enum VolumeError {
 
 impl VolumeError {
     /// Wraps the error with the step that failed, unless it already names a step.
-    fn in_step(self, step: &'static str, volume: &str) -> VolumeError {
+    fn with_step(self, step: &'static str, volume: &str) -> VolumeError {
         match self {
             VolumeError::Step { .. } => self,
             cause => VolumeError::Step {
@@ -201,7 +201,7 @@ pub trait VolumePlugin: Send + Sync + 'static {
 
 /// The volumes of all pods of the node.
 pub struct Volumes {
-    root: PathBuf,
+    pods_dir: PathBuf,
     node_name: String,
     mounts: Arc<dyn Mounts>,
     client: Client,
@@ -250,7 +250,7 @@ impl Volumes {
             tokens.clone(),
         );
         Volumes {
-            root: root.join("pods"),
+            pods_dir: root.join("pods"),
             node_name,
             empty_dir: EmptyDirPlugin::new(mounts.clone()),
             iscsi: IscsiPlugin::new(root.clone(), mounts.clone(), Arc::new(InstalledTools)),
@@ -292,17 +292,17 @@ impl Volumes {
 
     /// The project quotas of local volumes.
     pub(crate) fn size_limits(&self) -> Arc<SizeLimits> {
-        self.local.limits.clone()
+        self.local.size_limits.clone()
     }
 
     /// The directory of a pod.
     pub fn pod_dir(&self, uid: &str) -> PathBuf {
-        self.root.join(uid)
+        self.pods_dir.join(uid)
     }
 
     /// The uids of the pods that have a directory.
     pub fn pod_uids(&self) -> Vec<String> {
-        entries(&self.root)
+        dir_entry_names(&self.pods_dir)
     }
 
     /// The directory of a pod's volumes.
@@ -326,7 +326,7 @@ impl Volumes {
         let mut paths = VolumePaths::new();
         for v in &pod.spec.volumes {
             let path = self.set_up_volume(pod, v, inputs).await;
-            let path = path.map_err(|e| e.in_step("MountVolume.SetUp", &v.name))?;
+            let path = path.map_err(|e| e.with_step("MountVolume.SetUp", &v.name))?;
             paths.insert(v.name.clone(), path);
         }
         Ok(paths)
@@ -345,7 +345,7 @@ impl Volumes {
             .filter(|v| v.source.needs_periodic_refresh())
         {
             let refreshed = self.refresh_volume(pod, v, inputs).await;
-            result = result.and(refreshed.map_err(|e| e.in_step("MountVolume.SetUp", &v.name)));
+            result = result.and(refreshed.map_err(|e| e.with_step("MountVolume.SetUp", &v.name)));
         }
         result
     }
@@ -403,7 +403,10 @@ impl Volumes {
                     options: &[],
                     read_only: s.read_only,
                     is_block: false,
-                    secret: self.csi.secrets(s.secret_ref.as_ref(), namespace).await?,
+                    secret: self
+                        .csi
+                        .read_secret(s.secret_ref.as_ref(), namespace)
+                        .await?,
                 };
                 return self.iscsi.set_up(&context(PathBuf::new()), volume).await;
             }
@@ -497,10 +500,10 @@ impl Volumes {
                 tokio::task::spawn_blocking(move || unmount_all(&*mounts, &subpath_dir));
             blocking::join(unmounted).await?;
         }
-        self.tear_down_kind(&self.empty_dir, uid).await?;
-        self.tear_down_kind(&self.host_path, uid).await?;
-        self.tear_down_kind(&self.projected, uid).await?;
-        self.tear_down_kind(&*self.image, uid).await?;
+        self.tear_down_plugin_volumes(&self.empty_dir, uid).await?;
+        self.tear_down_plugin_volumes(&self.host_path, uid).await?;
+        self.tear_down_plugin_volumes(&self.projected, uid).await?;
+        self.tear_down_plugin_volumes(&*self.image, uid).await?;
         self.csi.tear_down(uid).await?;
         self.iscsi.tear_down(uid).await?;
         self.used_claims.remove(uid);
@@ -510,7 +513,7 @@ impl Volumes {
         let removal = tokio::task::spawn_blocking(move || {
             unmount_all(&*mounts, &pod_dir)?;
             // Files of a volume that was mounted meanwhile must not be removed.
-            if let Some(mount) = mounts.mount_points_under(&pod_dir)?.first() {
+            if let Some(mount) = mounts.mount_points_at_or_below(&pod_dir)?.first() {
                 let mount = mount.display();
                 return Err(VolumeError::Invalid(format!("{mount} is still mounted")));
             }
@@ -527,21 +530,21 @@ impl Volumes {
         blocking::join(removal).await
     }
 
-    async fn tear_down_kind<P: VolumePlugin>(
+    async fn tear_down_plugin_volumes<P: VolumePlugin>(
         &self,
         plugin: &P,
         uid: &str,
     ) -> Result<(), VolumeError> {
-        for volume in entries(&self.plugin_dir::<P>(uid)) {
+        for volume in dir_entry_names(&self.plugin_dir::<P>(uid)) {
             plugin.tear_down(uid, &volume).await?;
         }
         Ok(())
     }
 
     /// Drops the cached tokens and the SELinux relabelling rules of a finished pod.
-    pub fn forget(&self, uid: &str) {
-        self.projected.forget(uid);
-        self.claim_relabelling.forget(uid);
+    pub fn forget_pod(&self, uid: &str) {
+        self.projected.forget_pod(uid);
+        self.claim_relabelling.forget_pod(uid);
     }
 }
 
@@ -549,12 +552,12 @@ impl Volumes {
 const SUBPATH_DIR_NAME: &str = "volume-subpaths";
 
 fn unmount_all(mounts: &dyn Mounts, dir: &Path) -> Result<(), MountError> {
-    let found = mounts.mount_points_under(dir)?;
+    let found = mounts.mount_points_at_or_below(dir)?;
     found.iter().try_for_each(|mount| mounts.unmount(mount))
 }
 
 /// The names in a directory; none if it does not exist.
-fn entries(dir: &Path) -> Vec<String> {
+fn dir_entry_names(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries
         .filter_map(|e| e.file_name().into_string().ok())

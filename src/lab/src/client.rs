@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::Error;
 use crate::lab_dir::LabDir;
-use crate::process::{Process, all, children};
+use crate::process::{Process, all_pids, children};
 use crate::protocol::{Direction, LabRequest, LabStatus, Response};
 
 /// A running lab.
@@ -105,7 +105,12 @@ impl Lab {
     ///
     /// # Errors
     /// There is no such node.
-    pub fn cut(&self, node: &str, from: &[String], direction: Direction) -> Result<(), Error> {
+    pub fn partition(
+        &self,
+        node: &str,
+        from: &[String],
+        direction: Direction,
+    ) -> Result<(), Error> {
         let (node, from) = (node.to_owned(), from.to_vec());
         self.execute(&LabRequest::Cut {
             node,
@@ -157,7 +162,9 @@ impl Lab {
     /// The node does not run.
     pub fn host_pid(&self, node: &str) -> Result<u32, Error> {
         let status = self.status()?;
-        let supervisor = self.supervisor().ok_or_else(|| self.not_running())?;
+        let supervisor = self
+            .supervisor_process()
+            .ok_or_else(|| self.not_running())?;
         let init_pid = status
             .nodes
             .iter()
@@ -205,7 +212,7 @@ impl Lab {
         )))
     }
 
-    pub(crate) fn supervisor(&self) -> Option<Process> {
+    pub(crate) fn supervisor_process(&self) -> Option<Process> {
         self.dir.supervisor_process().ok().flatten()?.open()
     }
 
@@ -232,9 +239,9 @@ fn namespaced_pid(pid: u32) -> Option<u32> {
 /// A process and all of its descendants that are visible in this PID namespace.
 pub(crate) fn process_tree(pid: u32) -> Vec<u32> {
     let mut found = vec![pid];
-    let mut all: Vec<(u32, u32)> = all()
+    let mut all: Vec<(u32, u32)> = all_pids()
         .into_iter()
-        .filter_map(|p| Some((p, crate::process::ProcessStat::of(p)?.parent)))
+        .filter_map(|p| Some((p, crate::process::ProcessStat::read(p)?.parent)))
         .collect();
     loop {
         let (descendants, rest): (Vec<_>, Vec<_>) = all

@@ -20,19 +20,20 @@ const ADMIN_KUBECONFIG: &str = "etc/kontiki/admin.kubeconfig";
 
 /// The credentials for the cluster, which its first master creates.
 #[derive(Clone, Debug)]
-pub(crate) struct ClusterAccess {
+pub(crate) struct ClusterCredentials {
     pub(crate) admin: Kubeconfig,
 }
 
-impl ClusterAccess {
+impl ClusterCredentials {
     /// Reads the credentials from a master; `None` until the master has written them.
-    pub(crate) fn read(root: &Path) -> Result<Option<ClusterAccess>, Error> {
+    pub(crate) fn read(root: &Path) -> Result<Option<ClusterCredentials>, Error> {
         let path = root.join(ADMIN_KUBECONFIG);
         if !path.exists() {
             return Ok(None);
         }
-        let admin = Kubeconfig::read(&path).map_err(|e| keys("read the admin kubeconfig", e))?;
-        Ok(Some(ClusterAccess { admin }))
+        let admin =
+            Kubeconfig::read(&path).map_err(|e| key_error("read the admin kubeconfig", e))?;
+        Ok(Some(ClusterCredentials { admin }))
     }
 
     /// An API client for one master.
@@ -41,17 +42,18 @@ impl ClusterAccess {
             masters: vec![format!("https://{}", node.api_address())],
             ..Config::from(self.admin.clone())
         };
-        RestClient::new(&config).map_err(|e| keys("prepare calls", e))
+        RestClient::new(&config).map_err(|e| key_error("prepare calls", e))
     }
 
     /// The hash of the CA's public key, with which joining nodes verify the cluster.
-    pub(crate) fn pin(&self) -> Result<String, Error> {
-        kontiki_pki::ca::pin(&self.admin.ca_pem).map_err(|e| keys("read the cluster's CA", e))
+    pub(crate) fn ca_cert_hash(&self) -> Result<String, Error> {
+        kontiki_pki::ca::public_key_pin(&self.admin.ca_pem)
+            .map_err(|e| key_error("read the cluster's CA", e))
     }
 }
 
 /// Wraps an error of an operation on the keys or certificates of the cluster.
-pub(crate) fn keys(
+pub(crate) fn key_error(
     operation: &str,
     source: impl std::error::Error + Send + Sync + 'static,
 ) -> Error {
@@ -62,16 +64,16 @@ pub(crate) fn keys(
 }
 
 /// Whether `/readyz` of a master succeeds.
-pub(crate) async fn master_ready(client: &RestClient) -> bool {
-    let call = client.raw(Method::GET, "/readyz", "", Bytes::new());
+pub(crate) async fn is_master_ready(client: &RestClient) -> bool {
+    let call = client.request_raw(Method::GET, "/readyz", "", Bytes::new());
     matches!(tokio::time::timeout(QUERY_TIMEOUT, call).await, Ok(Ok(_)))
 }
 
 /// Whether the Node of a worker is ready, and its Lease was renewed `since` the start of the worker. After a failure the Ready condition
 /// alone stays true for a while.
-pub(crate) async fn worker_ready(client: &RestClient, name: &str, since: Timestamp) -> bool {
+pub(crate) async fn is_worker_ready(client: &RestClient, name: &str, since: Timestamp) -> bool {
     let get = async |path: String| {
-        let call = client.raw(Method::GET, &path, "", Bytes::new());
+        let call = client.request_raw(Method::GET, &path, "", Bytes::new());
         match tokio::time::timeout(QUERY_TIMEOUT, call).await {
             Ok(Ok(answer)) => Some(answer.body),
             _ => None,
@@ -96,7 +98,7 @@ pub(crate) fn is_removed_master(node: &NodeConfig, masters: &[MasterView]) -> bo
 /// Whether the API has no Node of this name, which means that the worker has left the cluster.
 pub(crate) async fn is_node_deleted(client: &RestClient, name: &str) -> bool {
     let path = format!("/api/v1/nodes/{name}");
-    let call = client.raw(Method::GET, &path, "", Bytes::new());
+    let call = client.request_raw(Method::GET, &path, "", Bytes::new());
     match tokio::time::timeout(QUERY_TIMEOUT, call).await {
         Ok(Err(e)) => e.is_not_found(),
         _ => false,
@@ -134,7 +136,7 @@ struct MastersView {
 
 /// Lists the masters of the cluster; empty if the queried master does not respond.
 pub(crate) async fn masters(client: &RestClient) -> Vec<MasterView> {
-    let call = client.raw(Method::GET, "/kontiki/v1/members", "", Bytes::new());
+    let call = client.request_raw(Method::GET, "/kontiki/v1/members", "", Bytes::new());
     let Ok(Ok(answer)) = tokio::time::timeout(QUERY_TIMEOUT, call).await else {
         return Vec::new();
     };

@@ -7,13 +7,13 @@ use std::time::Duration;
 use kontiki_client::RestClient;
 use tokio::process::Child;
 
-use crate::cluster::{self, ClusterAccess, MasterView};
+use crate::bridge::{self, DroppedFrames};
+use crate::cluster::{self, ClusterCredentials, MasterView};
 use crate::lab_dir::{LabConfig, LabDir};
 use crate::node::LabNode;
 use crate::node_init::NodeSpec;
 use crate::probe::ReadinessProbe;
-use crate::protocol::{Direction, LabNodeStatus, LabRequest, LabStatus, Power};
-use crate::switch::{self, DroppedFrames};
+use crate::protocol::{Direction, LabNodeStatus, LabRequest, LabStatus, PowerState};
 use crate::topology::{NodeConfig, NodeRole, hosts_file, link_address};
 use crate::{Error, fake_nodes, kubeconfig, network_faults, node_args};
 
@@ -22,8 +22,8 @@ pub(crate) struct LabController {
     dir: LabDir,
     config: LabConfig,
     nodes: Vec<LabNode>,
-    dropped: DroppedFrames,
-    access: Option<ClusterAccess>,
+    dropped_frames: DroppedFrames,
+    credentials: Option<ClusterCredentials>,
     /// API clients by the name of their master.
     clients: HashMap<String, RestClient>,
     fake_node_processes: Vec<Child>,
@@ -35,8 +35,8 @@ impl LabController {
             dir,
             config,
             nodes,
-            dropped: DroppedFrames::new(),
-            access: None,
+            dropped_frames: DroppedFrames::new(),
+            credentials: None,
             clients: HashMap::new(),
             fake_node_processes: Vec::new(),
         }
@@ -47,7 +47,7 @@ impl LabController {
         if self.config.fake_nodes == 0 {
             return Ok(None);
         }
-        self.load_access()?;
+        self.load_credentials()?;
         let master = self.joined_master().map(|n| n.config.clone());
         let Some(client) = master.map(|m| self.client(&m)).transpose()?.flatten() else {
             return Err(Error::Refused(
@@ -83,7 +83,7 @@ impl LabController {
                 node,
                 from,
                 direction,
-            } => self.cut(&node, &from, direction).await,
+            } => self.partition(&node, &from, direction).await,
             LabRequest::SlowDisk { node, latency_ms } => {
                 let latency = Duration::from_millis(latency_ms);
                 self.node(&node)?.slow_disk(latency)
@@ -108,7 +108,7 @@ impl LabController {
     }
 
     /// Returns the masters that can start on their own: the masters that have joined, or else the first master, which creates the cluster.
-    pub(crate) fn masters_that_need_no_join(&self) -> Vec<String> {
+    pub(crate) fn masters_to_start_first(&self) -> Vec<String> {
         let masters = || self.nodes.iter().filter(|n| n.is_master());
         let mut independent: Vec<String> = masters()
             .filter(|n| n.config.has_joined)
@@ -123,12 +123,12 @@ impl LabController {
     pub(crate) fn stopped_nodes(&mut self) -> Vec<String> {
         self.nodes
             .iter_mut()
-            .filter_map(|n| (n.power() == Power::Off).then(|| n.config.name.clone()))
+            .filter_map(|n| (n.power_state() == PowerState::Off).then(|| n.config.name.clone()))
             .collect()
     }
 
     pub(crate) async fn start(&mut self, name: &str) -> Result<(), Error> {
-        if self.node(name)?.power() != Power::Off {
+        if self.node(name)?.power_state() != PowerState::Off {
             return Err(Error::Refused(format!("{name} runs already")));
         }
         let spec = self.node_spec(name).await?;
@@ -142,7 +142,7 @@ impl LabController {
         self.nodes
             .iter_mut()
             .filter(|n| n.is_master() && n.config.has_joined)
-            .find_map(|n| (n.power() == Power::On).then_some(n))
+            .find_map(|n| (n.power_state() == PowerState::On).then_some(n))
     }
 
     async fn node_spec(&mut self, name: &str) -> Result<NodeSpec, Error> {
@@ -161,7 +161,7 @@ impl LabController {
             addresses: node
                 .address
                 .families()
-                .map(|family| link_address(family, node.host())),
+                .map(|family| link_address(family, node.host_number())),
             name: node.name,
             image: self.dir.node_disk(name),
             hosts: hosts_file(&self.config.nodes),
@@ -175,7 +175,7 @@ impl LabController {
         node: &NodeConfig,
         common: &[String],
     ) -> Result<Vec<String>, Error> {
-        self.load_access()?;
+        self.load_credentials()?;
         let Some(master) = self.joined_master() else {
             return Err(Error::Refused(format!(
                 "{} has an empty disk and there is no master to join; start another one first",
@@ -184,7 +184,7 @@ impl LabController {
         };
         let (master, pid) = (master.config.clone(), master.pid().expect("the node runs"));
         let token = node_args::create_token(pid, node.role).await?;
-        let Some(access) = &self.access else {
+        let Some(access) = &self.credentials else {
             return Err(Error::Supervisor(format!(
                 "{} has no admin kubeconfig",
                 master.name
@@ -194,13 +194,13 @@ impl LabController {
     }
 
     /// Reads the admin credentials as soon as a master has written them, and writes the kubeconfig of the lab.
-    fn load_access(&mut self) -> Result<(), Error> {
-        if self.access.is_some() {
+    fn load_credentials(&mut self) -> Result<(), Error> {
+        if self.credentials.is_some() {
             return Ok(());
         }
         for n in self.nodes.iter().filter(|n| n.is_master()) {
             let Some(root) = n.root() else { continue };
-            let Some(access) = ClusterAccess::read(&root)? else {
+            let Some(access) = ClusterCredentials::read(&root)? else {
                 continue;
             };
             let masters = self.config.nodes.iter();
@@ -209,8 +209,8 @@ impl LabController {
             let text = kubeconfig::render(&access.admin, self.config.port, &masters);
             let is_secret = true;
             kontiki_pki::files::write(&self.dir.kubeconfig(), &text, is_secret)
-                .map_err(|e| cluster::keys("write the kubeconfig", e))?;
-            self.access = Some(access);
+                .map_err(|e| cluster::key_error("write the kubeconfig", e))?;
+            self.credentials = Some(access);
             break;
         }
         Ok(())
@@ -221,7 +221,7 @@ impl LabController {
         if let Some(name) = node {
             self.node(name)?;
         }
-        self.load_access()?;
+        self.load_credentials()?;
         let nodes = self.config.nodes.clone();
         let mut probes = Vec::new();
         for config in nodes
@@ -234,8 +234,8 @@ impl LabController {
                 NodeRole::Worker => self.joined_master().map(|n| n.config.clone()),
             };
             let node = self.node(&config.name)?;
-            let is_on = node.power() == Power::On;
-            let since = node.since().unwrap_or_default();
+            let is_on = node.power_state() == PowerState::On;
+            let since = node.started_at().unwrap_or_default();
             let client = match master {
                 Some(master) if is_on => self.client(&master)?,
                 _ => None,
@@ -243,7 +243,7 @@ impl LabController {
             probes.push(ReadinessProbe {
                 node: config.clone(),
                 client,
-                since,
+                started_at: since,
             });
         }
         Ok(probes)
@@ -253,7 +253,7 @@ impl LabController {
         if let Some(client) = self.clients.get(&master.name) {
             return Ok(Some(client.clone()));
         }
-        let Some(access) = &self.access else {
+        let Some(access) = &self.credentials else {
             return Ok(None);
         };
         let client = access.client(master)?;
@@ -310,7 +310,7 @@ impl LabController {
         self.write_config()
     }
 
-    async fn cut(
+    async fn partition(
         &mut self,
         name: &str,
         from: &[String],
@@ -326,9 +326,9 @@ impl LabController {
             .iter()
             .filter(|n| from.is_empty() || from.contains(&n.name))
             .collect();
-        let frames = switch::dropped_frames(&node, &others, direction);
-        self.dropped.extend(frames);
-        switch::apply_drops(&self.dropped).await
+        let frames = bridge::dropped_frames(&node, &others, direction);
+        self.dropped_frames.extend(frames);
+        bridge::apply_dropped_frames(&self.dropped_frames).await
     }
 
     async fn heal(&mut self, name: Option<&str>) -> Result<(), Error> {
@@ -336,17 +336,17 @@ impl LabController {
             Some(name) => vec![self.node(name)?.config.clone()],
             None => self.config.nodes.clone(),
         };
-        let ports: Vec<String> = selected.iter().map(NodeConfig::switch_port).collect();
-        self.dropped
+        let ports: Vec<String> = selected.iter().map(NodeConfig::bridge_port).collect();
+        self.dropped_frames
             .retain(|(from, to)| !ports.contains(from) && !ports.contains(to));
-        switch::apply_drops(&self.dropped).await?;
+        bridge::apply_dropped_frames(&self.dropped_frames).await?;
         for n in &selected {
             self.node(&n.name)?.remove_faults()?;
         }
         // Nodes that have not joined need a running master.
         selected.sort_by_key(|n| !n.has_joined);
         for n in &selected {
-            if self.node(&n.name)?.power() == Power::Off {
+            if self.node(&n.name)?.power_state() == PowerState::Off {
                 self.start(&n.name).await?;
             }
         }
@@ -367,14 +367,19 @@ impl LabController {
         Ok(())
     }
 
-    /// Returns the timeout error for a node, or for the first node. `what` is the unmet condition, such as `is not ready`.
-    pub(crate) fn timeout_error(&self, what: &str, seconds: u64, node: Option<&str>) -> Error {
+    /// Returns the timeout error for a node, or for the first node. `unmet_condition` is the unmet condition, such as `is not ready`.
+    pub(crate) fn timeout_error(
+        &self,
+        unmet_condition: &str,
+        seconds: u64,
+        node: Option<&str>,
+    ) -> Error {
         let found = self
             .nodes
             .iter()
             .find(|n| node.is_none_or(|name| name == n.config.name));
         let node = found.expect("a lab has nodes");
-        node.timeout_error(what, seconds)
+        node.timeout_error(unmet_condition, seconds)
     }
 
     /// The status of the lab. `ready` and `removed` are the names of nodes.
@@ -388,10 +393,10 @@ impl LabController {
         let configs = self.config.nodes.clone();
         let configs: Vec<&NodeConfig> = configs.iter().collect();
         let nodes = self.nodes.iter_mut().map(|n| {
-            let power = n.power();
+            let power = n.power_state();
             let config = &n.config;
-            let mut faults = network_faults::describe(config, &configs, &self.dropped);
-            faults.extend(n.faults());
+            let mut faults = network_faults::describe(config, &configs, &self.dropped_frames);
+            faults.extend(n.disk_faults());
             let member = masters.iter().find(|m| m.name == config.name);
             LabNodeStatus {
                 name: config.name.clone(),

@@ -29,7 +29,7 @@ pub fn down(path: &Path) -> Result<(), Error> {
         return Ok(());
     };
     let lab = Lab::open(path)?;
-    if let Some(supervisor) = lab.supervisor() {
+    if let Some(supervisor) = lab.supervisor_process() {
         let stopped = lab.execute(&LabRequest::Down);
         if stopped.is_err() || !supervisor.wait(STOP_TIMEOUT) {
             kill(&supervisor);

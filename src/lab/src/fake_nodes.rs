@@ -32,19 +32,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The directory of the processes, and the prefix of the names of its nodes.
 pub(crate) const NAME: &str = "fake";
 
-fn log(dir: &LabDir) -> PathBuf {
+fn log_path(dir: &LabDir) -> PathBuf {
     dir.node_log(NAME)
 }
 
 /// Starts the processes of the fake nodes. They are killed when the returned handles are dropped.
 pub(crate) fn start(dir: &LabDir, config: &LabConfig) -> Result<Vec<Child>, Error> {
-    numbers_by_process(config.fake_nodes)
+    node_numbers_by_process(config.fake_nodes)
         .map(|numbers| start_process(dir, config, &numbers))
         .collect()
 }
 
 /// Distributes the node numbers from 1 to `count` among processes.
-fn numbers_by_process(count: u32) -> impl Iterator<Item = RangeInclusive<u32>> {
+fn node_numbers_by_process(count: u32) -> impl Iterator<Item = RangeInclusive<u32>> {
     (0..count.div_ceil(NODES_PER_PROCESS)).map(move |process| {
         let before = process * NODES_PER_PROCESS;
         before + 1..=count.min(before + NODES_PER_PROCESS)
@@ -57,7 +57,7 @@ fn start_process(
     numbers: &RangeInclusive<u32>,
 ) -> Result<Child, Error> {
     let (first, last) = (numbers.start().to_string(), numbers.end().to_string());
-    let (data_dir, log) = (dir.node_dir(NAME).join(&first), log(dir));
+    let (data_dir, log) = (dir.node_dir(NAME).join(&first), log_path(dir));
     std::fs::create_dir_all(&data_dir).map_err(Error::file("make", &data_dir))?;
     let out = File::options()
         .create(true)
@@ -95,7 +95,10 @@ struct NodeListView {
 /// The number of fake nodes that are ready.
 async fn count_ready(client: &RestClient) -> u32 {
     let path = format!("/api/v1/nodes?labelSelector={FAKE_NODE_LABEL}");
-    let Ok(response) = client.raw(Method::GET, &path, "", Bytes::new()).await else {
+    let Ok(response) = client
+        .request_raw(Method::GET, &path, "", Bytes::new())
+        .await
+    else {
         return 0;
     };
     let list: Option<NodeListView> = serde_json::from_slice(&response.body).ok();
@@ -124,14 +127,14 @@ pub(crate) async fn wait_ready<F: Future<Output = bool>>(
         if has_exited().await {
             return Err(Error::Supervisor(format!(
                 "a process of the fake nodes has exited; its log is {}",
-                log(dir).display()
+                log_path(dir).display()
             )));
         }
         if Instant::now() > deadline {
             return Err(Error::Supervisor(format!(
                 "only {ready} of {count} fake nodes are ready after {} s; their log is {}",
                 timeout.as_secs(),
-                log(dir).display()
+                log_path(dir).display()
             )));
         }
         // Listing thousands of nodes costs CPU time that they need to start, so more nodes are polled less often.
@@ -145,7 +148,7 @@ mod tests {
 
     #[test]
     fn each_node_is_in_exactly_one_process() {
-        let numbers = |count| numbers_by_process(count).collect::<Vec<_>>();
+        let numbers = |count| node_numbers_by_process(count).collect::<Vec<_>>();
         assert_eq!(numbers(5), [1..=5]);
         assert_eq!(numbers(1000), [1..=1000]);
         assert_eq!(numbers(2001), [1..=1000, 1001..=2000, 2001..=2001]);

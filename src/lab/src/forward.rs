@@ -48,7 +48,7 @@ impl Backend {
         }
     }
 
-    pub(crate) fn set_up(&self) {
+    pub(crate) fn mark_up(&self) {
         let mut state = self.state.lock();
         let token = match std::mem::replace(&mut *state, BackendState::Down) {
             BackendState::Down => CancellationToken::new(),
@@ -57,7 +57,7 @@ impl Backend {
         *state = BackendState::Up(token);
     }
 
-    pub(crate) fn set_paused(&self) {
+    pub(crate) fn mark_paused(&self) {
         let mut state = self.state.lock();
         if let BackendState::Up(token) = &*state {
             *state = BackendState::Paused(token.clone());
@@ -65,7 +65,7 @@ impl Backend {
     }
 
     /// Marks the master as down and closes its connections, because a machine without power cannot close them.
-    pub(crate) fn set_down(&self) {
+    pub(crate) fn mark_down(&self) {
         if let BackendState::Up(t) | BackendState::Paused(t) =
             std::mem::replace(&mut *self.state.lock(), BackendState::Down)
         {
@@ -74,7 +74,7 @@ impl Backend {
     }
 
     /// The priority of this backend (the lowest is tried first), and the token that closes connections; `None` if it is down.
-    fn usable(&self) -> Option<(u8, CancellationToken)> {
+    fn priority_and_token(&self) -> Option<(u8, CancellationToken)> {
         match &*self.state.lock() {
             BackendState::Down => None,
             BackendState::Up(t) => Some((0, t.clone())),
@@ -165,7 +165,11 @@ async fn forward(mut client: TcpStream, backends: &[Arc<Backend>]) {
 async fn connect(backends: &[Arc<Backend>]) -> Option<(TcpStream, CancellationToken)> {
     let mut usable: Vec<_> = backends
         .iter()
-        .filter_map(|d| d.usable().map(|(priority, t)| (priority, d.address, t)))
+        .filter_map(|backend| {
+            backend
+                .priority_and_token()
+                .map(|(priority, t)| (priority, backend.address, t))
+        })
         .collect();
     usable.sort_by_key(|(priority, ..)| *priority);
     let timeout = if usable.len() > 1 {
@@ -194,17 +198,17 @@ mod tests {
     #[test]
     fn paused_backends_have_a_lower_priority_and_down_backends_are_unusable() {
         let backend = Backend::new(Ipv4Addr::LOCALHOST.into());
-        assert!(backend.usable().is_none());
-        backend.set_up();
-        let (priority, token) = backend.usable().expect("up");
+        assert!(backend.priority_and_token().is_none());
+        backend.mark_up();
+        let (priority, token) = backend.priority_and_token().expect("up");
         assert_eq!(priority, 0);
-        backend.set_paused();
-        assert_eq!(backend.usable().expect("paused").0, 1);
-        backend.set_up();
+        backend.mark_paused();
+        assert_eq!(backend.priority_and_token().expect("paused").0, 1);
+        backend.mark_up();
         assert!(!token.is_cancelled(), "a pause keeps connections open");
-        backend.set_down();
+        backend.mark_down();
         assert!(token.is_cancelled());
-        backend.set_up();
-        assert!(!backend.usable().expect("up").1.is_cancelled());
+        backend.mark_up();
+        assert!(!backend.priority_and_token().expect("up").1.is_cancelled());
     }
 }

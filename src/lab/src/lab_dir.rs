@@ -15,7 +15,7 @@ pub const DEFAULT_DIR: &str = "/var/lib/kontiki-lab";
 /// The format version of the files.
 const VERSION: u32 = 1;
 /// Nodes mount other file systems at these paths, so a lab there would be hidden from them.
-const HIDDEN: [&str; 6] = ["/run", "/var/run", "/proc", "/sys", "/dev", "/etc"];
+const PATHS_HIDDEN_FROM_NODES: [&str; 6] = ["/run", "/var/run", "/proc", "/sys", "/dev", "/etc"];
 /// The length of `sun_path` without the terminating zero.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
@@ -50,7 +50,7 @@ impl LabConfig {
     ) -> LabConfig {
         LabConfig {
             version: VERSION,
-            id: id(),
+            id: new_lab_id(),
             nodes,
             port: 0,
             disk_mib,
@@ -75,7 +75,7 @@ impl LabConfig {
 }
 
 /// A unique id from the time and the process.
-fn id() -> String {
+fn new_lab_id() -> String {
     let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     format!("{:x}-{:x}", since.as_nanos(), std::process::id())
 }
@@ -87,7 +87,7 @@ impl LabDir {
     /// The path is unsuitable for a lab.
     pub(crate) fn new(path: &Path) -> Result<LabDir, Error> {
         let path = std::path::absolute(path).map_err(Error::file("find", path))?;
-        if let Some(hidden) = HIDDEN.iter().find(|h| path.starts_with(h)) {
+        if let Some(hidden) = PATHS_HIDDEN_FROM_NODES.iter().find(|h| path.starts_with(h)) {
             return Err(Error::Refused(format!(
                 "a lab cannot be kept in {}: each node mounts its own {hidden}, which would hide it; choose another --dir",
                 path.display()

@@ -12,6 +12,7 @@
 //! lab get signals: children of the supervisor, and the supervisor through a pidfd with a verified start time. The lab uses only the
 //! `kontiki` command line and the API, and no internals of a master.
 
+mod bridge;
 mod client;
 mod cluster;
 mod controller;
@@ -32,7 +33,6 @@ mod programs;
 mod protocol;
 mod readiness;
 mod supervisor;
-mod switch;
 mod topology;
 mod up;
 
@@ -42,7 +42,7 @@ pub use error::Error;
 pub use fake_nodes::FAKE_NODE_LABEL;
 pub use lab_dir::DEFAULT_DIR;
 pub use node_init::run_node;
-pub use protocol::{Direction, LabNodeStatus, LabStatus, Power};
+pub use protocol::{Direction, LabNodeStatus, LabStatus, PowerState};
 pub use supervisor::supervise;
 pub use topology::NodeRole;
 pub use up::{LabOptions, up};

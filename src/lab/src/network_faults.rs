@@ -1,7 +1,7 @@
 //! Describes the injected network faults of a node in a lab (a local test cluster), for its status. A cut is an injected network partition.
 //! No I/O.
 
-use crate::switch::DroppedFrames;
+use crate::bridge::DroppedFrames;
 use crate::topology::NodeConfig;
 
 /// Describes a node's faults, such as `cut from master-2 (in)`, or `cut (both)` if it is cut from all other nodes.
@@ -10,12 +10,12 @@ pub(crate) fn describe(
     nodes: &[&NodeConfig],
     dropped: &DroppedFrames,
 ) -> Vec<String> {
-    let node_port = node.switch_port();
+    let node_port = node.bridge_port();
     let others: Vec<_> = nodes
         .iter()
         .filter(|other| other.name != node.name)
         .map(|other| {
-            let port = other.switch_port();
+            let port = other.bridge_port();
             let inward = dropped.contains(&(port.clone(), node_port.clone()));
             let outward = dropped.contains(&(node_port.clone(), port));
             (other.name.as_str(), direction(inward, outward))
@@ -46,20 +46,29 @@ fn direction(inward: bool, outward: bool) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bridge::dropped_frames;
     use crate::protocol::Direction;
-    use crate::switch::dropped_frames;
     use crate::topology::node_configs;
 
     #[test]
     fn both_nodes_of_a_cut_connection_report_it() {
         let all = node_configs(3, 0, kontiki_base::DualStack::default()).expect("valid");
         let all: Vec<&NodeConfig> = all.iter().collect();
-        let one = dropped_frames(all[0], &[all[1]], Direction::In);
-        assert_eq!(describe(all[0], &all, &one), ["cut from master-2 (in)"]);
-        assert_eq!(describe(all[1], &all, &one), ["cut from master-1 (out)"]);
-        assert!(describe(all[2], &all, &one).is_empty());
-        let every = dropped_frames(all[0], &all, Direction::Both);
-        assert_eq!(describe(all[0], &all, &every), ["cut (both)"]);
-        assert_eq!(describe(all[2], &all, &every), ["cut from master-1 (both)"]);
+        let cut_from_one = dropped_frames(all[0], &[all[1]], Direction::In);
+        assert_eq!(
+            describe(all[0], &all, &cut_from_one),
+            ["cut from master-2 (in)"]
+        );
+        assert_eq!(
+            describe(all[1], &all, &cut_from_one),
+            ["cut from master-1 (out)"]
+        );
+        assert!(describe(all[2], &all, &cut_from_one).is_empty());
+        let cut_from_all = dropped_frames(all[0], &all, Direction::Both);
+        assert_eq!(describe(all[0], &all, &cut_from_all), ["cut (both)"]);
+        assert_eq!(
+            describe(all[2], &all, &cut_from_all),
+            ["cut from master-1 (both)"]
+        );
     }
 }

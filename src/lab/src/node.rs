@@ -18,9 +18,9 @@ use crate::lab_dir::LabDir;
 use crate::node_init::{CONNECTED_MESSAGE, MOUNTED_MESSAGE, NodeSpec, PROGRAM_NAME};
 use crate::process::{ProcessStat, children, command_name, namespace_processes};
 use crate::programs::current_exe;
-use crate::protocol::Power;
+use crate::protocol::PowerState;
 use crate::topology::{NodeConfig, NodeRole};
-use crate::{Error, disk, switch};
+use crate::{Error, bridge, disk};
 
 /// How long the init process may take to set up the node.
 const START_TIMEOUT_SECONDS: u64 = 20;
@@ -32,9 +32,9 @@ const PAUSE_ROUNDS_MAX: u32 = 20;
 /// A node of the lab.
 pub(crate) struct LabNode {
     pub(crate) config: NodeConfig,
-    pub(crate) backend: Arc<Backend>,
+    pub(crate) forward_backend: Arc<Backend>,
     log: PathBuf,
-    image: PathBuf,
+    disk_image: PathBuf,
     running: Option<RunningNode>,
     paused: bool,
 }
@@ -42,10 +42,10 @@ pub(crate) struct LabNode {
 struct RunningNode {
     init: Child,
     pid: u32,
-    since: Timestamp,
+    started_at: Timestamp,
     disk: Arc<MountedFilesystem>,
-    slow: Option<SlowDisk>,
-    full: bool,
+    slow_disk: Option<SlowDisk>,
+    is_disk_full: bool,
     /// Kept open, because the init process treats the end of its input as the exit of the supervisor.
     _stdin: ChildStdin,
 }
@@ -54,9 +54,9 @@ impl LabNode {
     pub(crate) fn new(dir: &LabDir, config: NodeConfig, backend: Arc<Backend>) -> LabNode {
         LabNode {
             log: dir.node_log(&config.name),
-            image: dir.node_disk(&config.name),
+            disk_image: dir.node_disk(&config.name),
             config,
-            backend,
+            forward_backend: backend,
             running: None,
             paused: false,
         }
@@ -72,8 +72,8 @@ impl LabNode {
     }
 
     /// The node's start time, if it is running.
-    pub(crate) fn since(&self) -> Option<Timestamp> {
-        self.running.as_ref().map(|r| r.since)
+    pub(crate) fn started_at(&self) -> Option<Timestamp> {
+        self.running.as_ref().map(|r| r.started_at)
     }
 
     /// The node's root directory, if it is running.
@@ -86,7 +86,7 @@ impl LabNode {
     }
 
     /// Whether the node is running, after a check of its init process.
-    pub(crate) fn power(&mut self) -> Power {
+    pub(crate) fn power_state(&mut self) -> PowerState {
         let ended = self
             .running
             .as_mut()
@@ -100,20 +100,20 @@ impl LabNode {
             self.set_off();
         }
         match (&self.running, self.paused) {
-            (None, _) => Power::Off,
-            (Some(_), true) => Power::Paused,
-            (Some(_), false) => Power::On,
+            (None, _) => PowerState::Off,
+            (Some(_), true) => PowerState::Paused,
+            (Some(_), false) => PowerState::On,
         }
     }
 
     /// Describes the node's disk faults, such as `full disk`.
-    pub(crate) fn faults(&self) -> Vec<String> {
+    pub(crate) fn disk_faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
         if let Some(r) = &self.running {
-            if let Some(slow) = &r.slow {
+            if let Some(slow) = &r.slow_disk {
                 faults.push(format!("slow disk ({} ms)", slow.latency.as_millis()));
             }
-            if r.full {
+            if r.is_disk_full {
                 faults.push("full disk".to_owned());
             }
         }
@@ -122,8 +122,8 @@ impl LabNode {
 
     /// Starts the node, and creates its disk if it has none.
     pub(crate) async fn start(&mut self, spec: &NodeSpec, disk_mib: u64) -> Result<(), Error> {
-        disk::create(&self.image, disk_mib).await?;
-        switch::disconnect(&self.config).await;
+        disk::create(&self.disk_image, disk_mib).await?;
+        bridge::disconnect(&self.config).await;
         let since = Timestamp::now();
         let (mut init, pid) = self.spawn()?;
         let seconds = START_TIMEOUT_SECONDS;
@@ -133,20 +133,20 @@ impl LabNode {
                 self.running = Some(RunningNode {
                     init,
                     pid,
-                    since,
+                    started_at: since,
                     disk: Arc::new(disk),
-                    slow: None,
-                    full: false,
+                    slow_disk: None,
+                    is_disk_full: false,
                     _stdin: stdin,
                 });
                 self.paused = false;
-                self.backend.set_up();
+                self.forward_backend.mark_up();
                 Ok(())
             }
             result => {
                 let _ended = init.start_kill();
                 let _ended = init.wait().await;
-                switch::disconnect(&self.config).await;
+                bridge::disconnect(&self.config).await;
                 Err(match result {
                     Ok(Err(e)) => e,
                     _ => self.timeout_error("was not set up", seconds),
@@ -199,7 +199,7 @@ impl LabNode {
             BufReader::new(stdout).read_line(&mut line).await?;
             Ok(line)
         };
-        let (line, connected) = tokio::join!(mounted, switch::connect(&self.config, pid));
+        let (line, connected) = tokio::join!(mounted, bridge::connect(&self.config, pid));
         if line.map_err(failed())?.trim() != MOUNTED_MESSAGE {
             return Err(failed()(std::io::Error::other("it ended")));
         }
@@ -219,7 +219,7 @@ impl LabNode {
         if let Some(r) = &mut self.running {
             // The slow-disk fault freezes the file system, and a process that waits for a frozen one cannot be killed. Dropping the fault
             // thaws it.
-            r.slow = None;
+            r.slow_disk = None;
             let _ended = r.init.start_kill();
         }
     }
@@ -237,19 +237,19 @@ impl LabNode {
         let result = match killed.await {
             Ok(_) => running
                 .disk
-                .cut_power()
+                .simulate_power_failure()
                 .map_err(Error::system(format!("cut the power of {name}'s disk"))),
             Err(_) => Err(self.timeout_error("was killed but did not exit", KILL_TIMEOUT_SECONDS)),
         };
         drop(running);
         self.set_off();
-        switch::disconnect(&self.config).await;
+        bridge::disconnect(&self.config).await;
         result
     }
 
     fn set_off(&mut self) {
         self.paused = false;
-        self.backend.set_down();
+        self.forward_backend.mark_down();
     }
 
     /// Sends SIGTERM to the node's `kontiki` process, which the init process then restarts.
@@ -269,7 +269,9 @@ impl LabNode {
         for _ in 0..PAUSE_ROUNDS_MAX {
             let unstopped: Vec<u32> = namespace_processes(init)
                 .into_iter()
-                .filter(|pid| ProcessStat::of(*pid).is_some_and(|s| !matches!(s.state, 'T' | 'Z')))
+                .filter(|pid| {
+                    ProcessStat::read(*pid).is_some_and(|s| !matches!(s.state, 'T' | 'Z'))
+                })
                 .collect();
             if unstopped.is_empty() {
                 break;
@@ -280,7 +282,7 @@ impl LabNode {
             std::thread::park_timeout(Duration::from_millis(1));
         }
         self.paused = true;
-        self.backend.set_paused();
+        self.forward_backend.mark_paused();
         Ok(())
     }
 
@@ -294,19 +296,19 @@ impl LabNode {
             signal(pid, Signal::CONT);
         }
         self.paused = false;
-        self.backend.set_up();
+        self.forward_backend.mark_up();
     }
 
     /// Delays writes to the node's disk by up to `latency`.
     pub(crate) fn slow_disk(&mut self, latency: Duration) -> Result<(), Error> {
         let name = self.config.name.clone();
         let running = self.running_mut()?;
-        running.slow = None;
+        running.slow_disk = None;
         // A slow disk is simulated by freezing its file system repeatedly. One freeze runs here first, so that its error can be returned to
         // the client.
         let tried = running.disk.freeze().and_then(|()| running.disk.thaw());
         tried.map_err(Error::system(format!("slow the disk of {name} down")))?;
-        running.slow = Some(SlowDisk::start(running.disk.clone(), latency));
+        running.slow_disk = Some(SlowDisk::start(running.disk.clone(), latency));
         Ok(())
     }
 
@@ -314,7 +316,7 @@ impl LabNode {
     pub(crate) fn fill_disk(&mut self) -> Result<(), Error> {
         let name = self.config.name.clone();
         let running = self.running_mut()?;
-        running.full = true;
+        running.is_disk_full = true;
         running
             .disk
             .fill(FILLER_FILE)
@@ -328,8 +330,8 @@ impl LabNode {
         let Some(running) = &mut self.running else {
             return Ok(());
         };
-        running.slow = None;
-        if std::mem::take(&mut running.full) {
+        running.slow_disk = None;
+        if std::mem::take(&mut running.is_disk_full) {
             running
                 .disk
                 .remove_filler(FILLER_FILE)
@@ -342,18 +344,18 @@ impl LabNode {
 
     /// Removes the disk of a stopped node.
     pub(crate) fn remove_disk(&mut self) -> Result<(), Error> {
-        match std::fs::remove_file(&self.image) {
+        match std::fs::remove_file(&self.disk_image) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                Err(Error::file("remove", &self.image)(e))
+                Err(Error::file("remove", &self.disk_image)(e))
             }
             _ => Ok(()),
         }
     }
 
-    pub(crate) fn timeout_error(&self, what: &str, seconds: u64) -> Error {
+    pub(crate) fn timeout_error(&self, unmet_condition: &str, seconds: u64) -> Error {
         Error::Timeout {
             node: self.config.name.clone(),
-            what: what.to_owned(),
+            what: unmet_condition.to_owned(),
             seconds,
             log: self.log.clone(),
         }

@@ -1,7 +1,7 @@
 //! Builds the `kontiki` command line for each node of a lab (a local test cluster), and creates the tokens that nodes join with.
 
 use crate::Error;
-use crate::cluster::ClusterAccess;
+use crate::cluster::ClusterCredentials;
 
 use crate::lab_dir::LabConfig;
 use crate::programs::NSENTER;
@@ -27,7 +27,7 @@ pub(crate) fn join_args(
     node: &NodeConfig,
     master: &NodeConfig,
     token: &str,
-    access: &ClusterAccess,
+    credentials: &ClusterCredentials,
     common: &[String],
 ) -> Result<Vec<String>, Error> {
     let mut args: Vec<String> = [
@@ -36,7 +36,7 @@ pub(crate) fn join_args(
         "--token",
         token,
         "--discovery-token-ca-cert-hash",
-        &access.pin()?,
+        &credentials.ca_cert_hash()?,
     ]
     .map(str::to_owned)
     .into();

@@ -58,7 +58,7 @@ pub fn run_node() -> Result<(), Error> {
     let spec: NodeSpec = serde_json::from_str(&text)
         .map_err(|e| Error::system("parse the message of the supervisor")(e.into()))?;
     let step = |what: &str| Error::system(format!("{what} for {}", spec.name));
-    file_systems(&spec)?;
+    mount_file_systems(&spec)?;
     rustix::system::sethostname(spec.name.as_bytes())
         .map_err(|e| step("set the host name")(e.into()))?;
     writeln!(std::io::stdout(), "{MOUNTED_MESSAGE}").map_err(step("write to the supervisor"))?;
@@ -67,7 +67,7 @@ pub fn run_node() -> Result<(), Error> {
             "the supervisor closed the connection".into(),
         ));
     }
-    links(&spec)?;
+    configure_links(&spec)?;
     let mut was_member = false;
     loop {
         let is_member = Path::new(MEMBERSHIP_RECORD).exists();
@@ -78,7 +78,7 @@ pub fn run_node() -> Result<(), Error> {
                 "kontiki lab: this node is no longer in a cluster; to rejoin, run `kontiki lab wipe` and `kontiki lab start`"
             )
             .map_err(step("write the log"))?;
-            return reap_for_ever().map_err(step("wait"));
+            return reap_orphans_forever().map_err(step("wait"));
         }
         was_member |= is_member;
         let args = if is_member {
@@ -86,12 +86,12 @@ pub fn run_node() -> Result<(), Error> {
         } else {
             &spec.first_args
         };
-        run_once(args).map_err(step("run the program"))?;
+        run_program_once(args).map_err(step("run the program"))?;
         std::thread::park_timeout(RESTART_DELAY);
     }
 }
 
-fn file_systems(spec: &NodeSpec) -> Result<(), Error> {
+fn mount_file_systems(spec: &NodeSpec) -> Result<(), Error> {
     let file_error = |what: &'static str, path: &str| Error::file(what, Path::new(path));
     // The image is mounted first, because the other mounts can hide its path.
     mount_image(&spec.image)?;
@@ -186,9 +186,9 @@ pub(crate) fn set_ipv6(is_enabled: bool) -> Result<(), Error> {
     Ok(())
 }
 
-fn links(spec: &NodeSpec) -> Result<(), Error> {
+fn configure_links(spec: &NodeSpec) -> Result<(), Error> {
     // IPv6 is enabled only if the lab uses it, because it would send router solicitations on every link.
-    set_ipv6(spec.addresses.has(IpFamily::V6))?;
+    set_ipv6(spec.addresses.has_family(IpFamily::V6))?;
     let mut batch = "link set lo up\n".to_owned();
     for address in spec.addresses {
         batch += &format!("addr add {address} dev eth0\n");
@@ -212,7 +212,7 @@ fn links(spec: &NodeSpec) -> Result<(), Error> {
 }
 
 /// Reaps orphaned processes until the node is killed.
-fn reap_for_ever() -> std::io::Result<()> {
+fn reap_orphans_forever() -> std::io::Result<()> {
     use rustix::io::Errno;
     loop {
         match rustix::process::wait(rustix::process::WaitOptions::empty()) {
@@ -225,7 +225,7 @@ fn reap_for_ever() -> std::io::Result<()> {
 }
 
 /// Runs the program until it exits, and reaps orphaned processes.
-fn run_once(args: &[String]) -> std::io::Result<()> {
+fn run_program_once(args: &[String]) -> std::io::Result<()> {
     let child = Command::new(current_exe())
         .arg0(PROGRAM_NAME)
         .args(args)

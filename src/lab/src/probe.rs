@@ -14,7 +14,7 @@ pub(crate) struct ReadinessProbe {
     /// An API client for the node itself if it is a master, or else for any running master; `None` if none is available.
     pub(crate) client: Option<RestClient>,
     /// When the node was started.
-    pub(crate) since: Timestamp,
+    pub(crate) started_at: Timestamp,
 }
 
 impl ReadinessProbe {
@@ -40,9 +40,9 @@ impl ReadinessProbe {
     pub(crate) async fn is_ready(&self) -> bool {
         match (&self.client, self.node.role) {
             (None, _) => false,
-            (Some(client), NodeRole::Master) => cluster::master_ready(client).await,
+            (Some(client), NodeRole::Master) => cluster::is_master_ready(client).await,
             (Some(client), NodeRole::Worker) => {
-                cluster::worker_ready(client, &self.node.name, self.since).await
+                cluster::is_worker_ready(client, &self.node.name, self.started_at).await
             }
         }
     }

@@ -20,7 +20,7 @@ impl ProcessIdentity {
     /// The identity of a running process.
     pub(crate) fn of(pid: u32) -> std::io::Result<ProcessIdentity> {
         // A zombie does not run any more.
-        let stat = ProcessStat::of(pid)
+        let stat = ProcessStat::read(pid)
             .filter(|s| s.state != 'Z')
             .ok_or_else(|| std::io::Error::from(std::io::ErrorKind::NotFound))?;
         Ok(ProcessIdentity {
@@ -60,7 +60,7 @@ impl Process {
     pub(crate) fn wait(&self, timeout: Duration) -> bool {
         let start = Instant::now();
         loop {
-            let ended = match ProcessStat::of(self.pid) {
+            let ended = match ProcessStat::read(self.pid) {
                 None => true,
                 Some(s) => s.state == 'Z',
             };
@@ -85,7 +85,7 @@ pub(crate) struct ProcessStat {
 }
 
 impl ProcessStat {
-    pub(crate) fn of(pid: u32) -> Option<ProcessStat> {
+    pub(crate) fn read(pid: u32) -> Option<ProcessStat> {
         ProcessStat::parse(&std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
     }
 
@@ -102,7 +102,7 @@ impl ProcessStat {
 }
 
 /// The PIDs of all processes in this PID namespace.
-pub(crate) fn all() -> Vec<u32> {
+pub(crate) fn all_pids() -> Vec<u32> {
     let Ok(entries) = std::fs::read_dir("/proc") else {
         return Vec::new();
     };
@@ -113,9 +113,9 @@ pub(crate) fn all() -> Vec<u32> {
 
 /// The children of a process, without zombies.
 pub(crate) fn children(parent: u32) -> Vec<u32> {
-    let mut found: Vec<u32> = all()
+    let mut found: Vec<u32> = all_pids()
         .into_iter()
-        .filter(|pid| ProcessStat::of(*pid).is_some_and(|s| s.parent == parent && s.state != 'Z'))
+        .filter(|pid| ProcessStat::read(*pid).is_some_and(|s| s.parent == parent && s.state != 'Z'))
         .collect();
     found.sort_unstable();
     found
@@ -130,12 +130,12 @@ pub(crate) fn command_name(pid: u32) -> Option<String> {
 /// The processes in the PID namespace of `init`, beginning with `init`.
 pub(crate) fn namespace_processes(init: u32) -> Vec<u32> {
     let namespace = |pid: u32| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-    let Some(wanted) = namespace(init) else {
+    let Some(init_namespace) = namespace(init) else {
         return Vec::new();
     };
-    let others = all()
+    let others = all_pids()
         .into_iter()
-        .filter(|pid| *pid != init && namespace(*pid).as_ref() == Some(&wanted));
+        .filter(|pid| *pid != init && namespace(*pid).as_ref() == Some(&init_namespace));
     std::iter::once(init).chain(others).collect()
 }
 

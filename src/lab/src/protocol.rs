@@ -82,7 +82,7 @@ pub(crate) enum Response {
 /// The power state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Power {
+pub enum PowerState {
     /// The node is running.
     On,
     /// The node was killed, or was never started.
@@ -91,12 +91,12 @@ pub enum Power {
     Paused,
 }
 
-impl std::fmt::Display for Power {
+impl std::fmt::Display for PowerState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.pad(match self {
-            Power::On => "running",
-            Power::Off => "off",
-            Power::Paused => "paused",
+            PowerState::On => "running",
+            PowerState::Off => "off",
+            PowerState::Paused => "paused",
         })
     }
 }
@@ -122,7 +122,7 @@ pub struct LabNodeStatus {
     /// The node's role.
     pub role: NodeRole,
     /// The node's power state.
-    pub power: Power,
+    pub power: PowerState,
     /// The node's address in the lab's network.
     pub address: String,
     /// The URL that is forwarded to this master, as `https://127.0.0.1:40002`; empty for workers.

@@ -40,7 +40,7 @@ pub(crate) async fn wait_for_master(
 ///
 /// # Errors
 /// The timeout has expired, or `node` was removed from the cluster.
-pub(crate) async fn wait(
+pub(crate) async fn wait_for_nodes(
     controller: &Mutex<LabController>,
     node: Option<&str>,
     timeout_seconds: u64,

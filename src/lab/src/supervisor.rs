@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kontiki_base::{CancellationToken, Tasks, chain};
+use kontiki_base::{CancellationToken, Tasks, error_chain};
 use rustix::mount::{MountFlags, mount};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -20,7 +20,7 @@ use crate::forward::{self, Backend};
 use crate::lab_dir::LabDir;
 use crate::node::LabNode;
 use crate::protocol::{LabRequest, LabStatus, Response};
-use crate::{Error, NodeRole, fake_nodes, probe, readiness, switch};
+use crate::{Error, NodeRole, bridge, fake_nodes, probe, readiness};
 
 const REQUEST_BYTES_MAX: u64 = 64 * 1024;
 /// How long a client may take to send its request.
@@ -37,14 +37,14 @@ const UP_TIMEOUT_SECONDS: u64 = 120;
 pub async fn supervise(path: &Path) -> Result<(), Error> {
     let dir = LabDir::new(path)?;
     // A new session, so that signals of the terminal do not reach the lab.
-    let _leads_already = rustix::process::setsid();
+    let _already_session_leader = rustix::process::setsid();
     // The inherited /proc has the PIDs of the parent namespace.
     mount("proc", "/proc", "proc", MountFlags::empty(), None)
         .map_err(|e| Error::file("mount", Path::new("/proc"))(e.into()))?;
     let mut config = dir
         .config()?
         .ok_or_else(|| Error::Refused(format!("there is no lab in {}", dir.path().display())))?;
-    switch::create(config.families()).await?;
+    bridge::create(config.families()).await?;
 
     let tasks = Tasks::new(CancellationToken::new());
     let namespace = std::io::stdin();
@@ -63,7 +63,7 @@ pub async fn supervise(path: &Path) -> Result<(), Error> {
     let masters: Vec<_> = nodes
         .iter()
         .filter(|n| n.is_master())
-        .map(|n| n.backend.clone())
+        .map(|n| n.forward_backend.clone())
         .collect();
     let listener = forward::listen_in_namespace(namespace.as_fd(), config.port)?;
     config.port = port_of(&listener)?;
@@ -132,7 +132,7 @@ async fn serve(
     let (result, ()) = tokio::join!(work, send_progress);
     let response = match result {
         Ok(status) => Response::Done(status),
-        Err(e) => Response::Failed(chain(&e)),
+        Err(e) => Response::Failed(error_chain(&e)),
     };
     let sent = write.write_all(&to_line(&response)).await;
     if is_down {
@@ -155,7 +155,7 @@ async fn execute(
     match request {
         LabRequest::Up => up(controller, &progress).await.map(|()| None),
         LabRequest::Ready { node, seconds } => {
-            let ready = readiness::wait(controller, node.as_deref(), seconds);
+            let ready = readiness::wait_for_nodes(controller, node.as_deref(), seconds);
             ready.await.map(|()| None)
         }
         LabRequest::Status => status(controller).await.map(Some),
@@ -190,16 +190,16 @@ async fn up(controller: &Mutex<LabController>, progress: &Sender<String>) -> Res
         let _disconnected = progress.send(format!("{name} started")).await;
         Ok::<_, Error>(())
     };
-    let first = controller.lock().await.masters_that_need_no_join();
-    for name in &first {
+    let first_masters = controller.lock().await.masters_to_start_first();
+    for name in &first_masters {
         start(name).await?;
     }
     readiness::wait_for_master(controller, UP_TIMEOUT_SECONDS).await?;
-    let rest = controller.lock().await.stopped_nodes();
-    for name in &rest {
+    let other_nodes = controller.lock().await.stopped_nodes();
+    for name in &other_nodes {
         start(name).await?;
     }
-    readiness::wait(controller, None, UP_TIMEOUT_SECONDS).await?;
+    readiness::wait_for_nodes(controller, None, UP_TIMEOUT_SECONDS).await?;
     let fake_nodes = controller.lock().await.start_fake_nodes()?;
     let Some((client, dir, count)) = fake_nodes else {
         return Ok(());

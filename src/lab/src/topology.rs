@@ -11,8 +11,8 @@ use crate::Error;
 /// The host part of the supervisor's address in the lab's networks.
 pub(crate) const SUPERVISOR_HOST_NUMBER: u8 = 1;
 /// The host parts of the addresses of the first master and the first worker.
-const MASTER_FIRST: u8 = 11;
-const WORKER_FIRST: u8 = 51;
+const FIRST_MASTER_HOST_NUMBER: u8 = 11;
+const FIRST_WORKER_HOST_NUMBER: u8 = 51;
 /// More masters make writes slower, without more fault tolerance.
 const MASTERS_MAX: u32 = 7;
 /// The maximum number of workers, chosen to fit in the memory of a laptop.
@@ -70,9 +70,9 @@ pub(crate) fn mac_address(host: u8) -> String {
 
 impl NodeConfig {
     /// The host part of the node's address in the lab's networks.
-    pub(crate) fn host(&self) -> u8 {
+    pub(crate) fn host_number(&self) -> u8 {
         let address = self.address.primary();
-        let [.., last] = ip::number(address).to_be_bytes();
+        let [.., last] = ip::to_integer(address).to_be_bytes();
         if address.is_ipv4() {
             last
         } else {
@@ -82,8 +82,8 @@ impl NodeConfig {
     }
 
     /// The name of the node's link at the bridge.
-    pub(crate) fn switch_port(&self) -> String {
-        format!("port{}", self.host())
+    pub(crate) fn bridge_port(&self) -> String {
+        format!("port{}", self.host_number())
     }
 
     /// The address of the node's API server.
@@ -127,9 +127,15 @@ pub(crate) fn node_configs(
             has_joined: false,
         })
     };
-    Ok(nodes_of(NodeRole::Master, masters, MASTER_FIRST)
-        .chain(nodes_of(NodeRole::Worker, workers, WORKER_FIRST))
-        .collect())
+    Ok(
+        nodes_of(NodeRole::Master, masters, FIRST_MASTER_HOST_NUMBER)
+            .chain(nodes_of(
+                NodeRole::Worker,
+                workers,
+                FIRST_WORKER_HOST_NUMBER,
+            ))
+            .collect(),
+    )
 }
 
 /// The content of `/etc/hosts`.
@@ -150,7 +156,7 @@ mod tests {
             .expect("the largest lab is valid");
         let mut seen: Vec<String> = all.iter().map(|m| m.address.to_string()).collect();
         seen.extend(all.iter().map(|m| m.name.clone()));
-        seen.extend(all.iter().map(NodeConfig::switch_port));
+        seen.extend(all.iter().map(NodeConfig::bridge_port));
         let count = seen.len();
         seen.sort();
         seen.dedup();
@@ -160,7 +166,7 @@ mod tests {
             ("master-1", NodeRole::Master)
         );
         assert_eq!(
-            (all[0].host(), all[0].api_address().to_string()),
+            (all[0].host_number(), all[0].api_address().to_string()),
             (11, "[2001:db8::11]:6443".into())
         );
         assert_eq!(all.last().expect("some").name, "worker-20");

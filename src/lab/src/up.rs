@@ -72,7 +72,7 @@ pub fn up(options: &LabOptions, progress: &mut dyn FnMut(&str)) -> Result<LabSta
     let dir = LabDir::new(&options.dir)?;
     prepare(&dir, options)?;
     let lab = Lab::open(dir.path())?;
-    if lab.supervisor().is_some() {
+    if lab.supervisor_process().is_some() {
         return Err(Error::Refused(format!(
             "a lab is already running in {}; `kontiki lab status` shows it, `kontiki lab down` removes it",
             dir.path().display()

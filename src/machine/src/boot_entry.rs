@@ -37,7 +37,7 @@ impl Slot {
 
     /// The slot whose root file system is in the partition with this name.
     pub fn from_partition_name(name: &str) -> Option<Slot> {
-        Slot::ALL.into_iter().find(|s| s.partition() == name)
+        Slot::ALL.into_iter().find(|s| s.partition_name() == name)
     }
 
     /// The other slot.
@@ -50,7 +50,7 @@ impl Slot {
     }
 
     /// The name of the partition with the root file system.
-    pub fn partition(self) -> &'static str {
+    pub fn partition_name(self) -> &'static str {
         match self {
             Slot::A => "root-a",
             Slot::B => "root-b",
@@ -58,7 +58,7 @@ impl Slot {
     }
 
     /// The kernel file on the ESP.
-    pub fn kernel(self) -> &'static str {
+    pub fn kernel_path(self) -> &'static str {
         match self {
             Slot::A => "EFI/kontiki/a.efi",
             Slot::B => "EFI/kontiki/b.efi",
@@ -88,8 +88,8 @@ impl BootEntry {
         }
     }
 
-    /// Parses the output of [`BootEntry::text`].
-    pub fn read(text: &str) -> Option<BootEntry> {
+    /// Parses the output of [`BootEntry::render`].
+    pub fn parse(text: &str) -> Option<BootEntry> {
         let options = text.lines().find_map(|l| l.strip_prefix("options "))?;
         let (root, arguments) = options.split_once(' ').unwrap_or((options, ""));
         Some(BootEntry {
@@ -99,10 +99,10 @@ impl BootEntry {
     }
 
     /// The text of the entry for the file with this name.
-    pub fn text(&self, file: &str) -> String {
+    pub fn render(&self, file: &str) -> String {
         // The boot loader boots the first entry by sort key that has attempts left.
         let sort_key = if file == DEFAULT_ENTRY { 2 } else { 1 };
-        let (kernel, root) = (self.slot.kernel(), self.slot.partition());
+        let (kernel, root) = (self.slot.kernel_path(), self.slot.partition_name());
         format!(
             "title Kontiki ({root})\nsort-key {sort_key}\nefi /{kernel}\noptions root=PARTLABEL={root} {}\n",
             self.arguments
@@ -118,18 +118,18 @@ mod tests {
     fn a_written_entry_can_be_read() {
         for (slot, file) in [(Slot::A, DEFAULT_ENTRY), (Slot::B, TRIAL_ENTRY)] {
             let entry = BootEntry::new(slot, &["debug".into(), "mitigations=off".into()]);
-            let text = entry.text(file);
+            let text = entry.render(file);
             assert!(text.ends_with(" debug mitigations=off\n"), "{text}");
-            assert_eq!(BootEntry::read(&text), Some(entry));
+            assert_eq!(BootEntry::parse(&text), Some(entry));
         }
-        assert_eq!(BootEntry::read("options root=/dev/vda quiet\n"), None);
+        assert_eq!(BootEntry::parse("options root=/dev/vda quiet\n"), None);
     }
 
     #[test]
-    fn the_entry_on_trial_sorts_first() {
+    fn the_trial_entry_sorts_first() {
         let entry = BootEntry::new(Slot::A, &[]);
         let key = |file| {
-            let text = entry.text(file);
+            let text = entry.render(file);
             text.lines().nth(1).expect("a line").to_owned()
         };
         assert!(key(TRIAL_ENTRY) < key(DEFAULT_ENTRY));

@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_path_to_error::Segment;
 
-use crate::field_error::{FieldError, FieldErrors, closest, field};
+use crate::field_error::{FieldError, FieldErrors, closest_name, field_path};
 
 /// Decoding stops after this many errors.
 const ERRORS_MAX: usize = 50;
@@ -13,16 +13,17 @@ const ERRORS_MAX: usize = 50;
 pub(crate) const SECRET_FIELDS: [&str; 5] =
     ["token", "masterToken", "workerToken", "key", "password"];
 /// The field with the content of a file. It may hold a secret, so its value never appears in messages either.
-pub(crate) const FILE_CONTENT: &str = "content";
+pub(crate) const FILE_CONTENT_FIELD: &str = "content";
 /// The path of the node's taints, whose field `key` is no secret.
-pub(crate) const TAINTS: &str = "node.taints";
+pub(crate) const TAINTS_PATH: &str = "node.taints";
 
 /// Parses YAML.
 ///
 /// # Errors
 /// The text is not valid YAML, or has a duplicate field.
-pub(crate) fn yaml(text: &str) -> Result<Value, FieldErrors> {
-    let invalid = |e: &dyn std::fmt::Display| FieldErrors::one("", format!("not valid YAML: {e}"));
+pub(crate) fn parse_yaml(text: &str) -> Result<Value, FieldErrors> {
+    let invalid =
+        |e: &dyn std::fmt::Display| FieldErrors::single("", format!("not valid YAML: {e}"));
     // `serde_yaml_ng::Value` refuses duplicate fields, `serde_json::Value` does not.
     let value: serde_yaml_ng::Value = serde_yaml_ng::from_str(text).map_err(|e| invalid(&e))?;
     serde_json::to_value(value).map_err(|e| invalid(&e))
@@ -34,8 +35,8 @@ pub(crate) fn secret_paths(value: &Value) -> Vec<String> {
         match value {
             Value::Object(fields) => {
                 for (name, value) in fields {
-                    let path = field(path, name);
-                    if path == TAINTS {
+                    let path = field_path(path, name);
+                    if path == TAINTS_PATH {
                         continue;
                     }
                     if SECRET_FIELDS.contains(&name.as_str()) && !value.is_object() {
@@ -166,7 +167,7 @@ pub(crate) fn deserialize_collecting_errors<T: DeserializeOwned>(value: Value) -
             continue;
         }
         let (mut original, value) = partial.remove(&path);
-        if let Some(field) = quoted(&message, "missing field ") {
+        if let Some(field) = quoted_after(&message, "missing field ") {
             original.push(PathSegment::Field(field.to_owned()));
             // A field that was removed as invalid is reported already.
             if !partial.removed.contains(&original) {
@@ -196,32 +197,32 @@ fn path_text(path: &[PathSegment]) -> String {
     path.iter()
         .fold(String::new(), |text, segment| match segment {
             PathSegment::Index(n) => format!("{text}[{n}]"),
-            PathSegment::Field(name) => field(&text, name),
+            PathSegment::Field(name) => field_path(&text, name),
         })
 }
 
 /// The first text in backquotes after this prefix.
-fn quoted<'a>(message: &'a str, prefix: &str) -> Option<&'a str> {
+fn quoted_after<'a>(message: &'a str, prefix: &str) -> Option<&'a str> {
     message.strip_prefix(prefix)?.split('`').nth(1)
 }
 
 /// Rewrites serde's message with the value and a hint.
 fn explain(message: &str, last: Option<&PathSegment>, value: Option<&Value>) -> String {
-    if let Some(unknown) = quoted(message, "unknown field ") {
+    if let Some(unknown) = quoted_after(message, "unknown field ") {
         let known: Vec<&str> = message.split('`').skip(3).step_by(2).collect();
-        return match closest(unknown, known.iter().copied()) {
+        return match closest_name(unknown, known.iter().copied()) {
             Some(suggestion) => format!("unknown field; did you mean `{suggestion}`?"),
             None if known.is_empty() => "unknown field".to_owned(),
             None => format!("unknown field; known fields are {}", known.join(", ")),
         };
     }
-    if matches!(last, Some(PathSegment::Field(name)) if name == FILE_CONTENT || SECRET_FIELDS.contains(&name.as_str()))
+    if matches!(last, Some(PathSegment::Field(name)) if name == FILE_CONTENT_FIELD || SECRET_FIELDS.contains(&name.as_str()))
     {
         return "not a string; write it in quotes".to_owned();
     }
     let is_number = value.is_some_and(Value::is_number);
     let value = value.map_or_else(String::new, ToString::to_string);
-    if let Some(unknown) = quoted(message, "unknown variant ") {
+    if let Some(unknown) = quoted_after(message, "unknown variant ") {
         let known: Vec<&str> = message.split('`').skip(3).step_by(2).collect();
         return format!(
             "{unknown:?} is not a valid value; use one of {}",

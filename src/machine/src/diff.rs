@@ -7,8 +7,8 @@ use kontiki_base::DualStack;
 use serde_json::Value;
 
 use crate::config::MachineConfig;
-use crate::decode::{FILE_CONTENT, SECRET_FIELDS, TAINTS};
-use crate::field_error::field;
+use crate::decode::{FILE_CONTENT_FIELD, SECRET_FIELDS, TAINTS_PATH};
+use crate::field_error::field_path;
 
 /// Longer values are truncated.
 const SHOWN_CHARS_MAX: usize = 60;
@@ -103,7 +103,7 @@ pub fn changes(old: &MachineConfig, new: &MachineConfig) -> Vec<Change> {
                 path: path.to_owned(),
                 old: old.map(|v| redacted(path, v)),
                 new: new.map(|v| redacted(path, v)),
-                action: if adds_family(path, old, new) {
+                action: if adds_ip_family(path, old, new) {
                     RequiredAction::Restart
                 } else {
                     required_action(path)
@@ -115,7 +115,7 @@ pub fn changes(old: &MachineConfig, new: &MachineConfig) -> Vec<Change> {
 }
 
 /// The paths of the fields in which two documents differ.
-pub(crate) fn paths(old: &Value, new: &Value) -> Vec<String> {
+pub(crate) fn changed_paths(old: &Value, new: &Value) -> Vec<String> {
     let mut out = Vec::new();
     compare("", Some(old), Some(new), &mut |path, _, _| {
         out.push(path.to_owned());
@@ -132,18 +132,18 @@ fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, report: &mut On
         // An absent object is compared field by field, so that each field has its own required action.
         (Some(Value::Object(fields)), None) if !fields.is_empty() => {
             for (name, value) in fields {
-                compare(&field(path, name), Some(value), None, report);
+                compare(&field_path(path, name), Some(value), None, report);
             }
         }
         (None, Some(Value::Object(fields))) if !fields.is_empty() => {
             for (name, value) in fields {
-                compare(&field(path, name), None, Some(value), report);
+                compare(&field_path(path, name), None, Some(value), report);
             }
         }
         (Some(Value::Object(a)), Some(Value::Object(b))) => {
             let added = b.keys().filter(|k| !a.contains_key(*k));
             for name in a.keys().chain(added) {
-                compare(&field(path, name), a.get(name), b.get(name), report);
+                compare(&field_path(path, name), a.get(name), b.get(name), report);
             }
         }
         (Some(Value::Array(a)), Some(Value::Array(b))) if a.len() == b.len() => {
@@ -156,7 +156,7 @@ fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, report: &mut On
 }
 
 /// Whether a cluster-wide address range gains a second IP family, which is the only change that it allows.
-fn adds_family(path: &str, old: Option<&Value>, new: Option<&Value>) -> bool {
+fn adds_ip_family(path: &str, old: Option<&Value>, new: Option<&Value>) -> bool {
     let default = match path {
         "options.serviceClusterIpRange" => crate::options::SERVICE_RANGES[0],
         "options.clusterCidr" => crate::options::POD_RANGES[0],
@@ -170,7 +170,7 @@ fn adds_family(path: &str, old: Option<&Value>, new: Option<&Value>) -> bool {
     };
     ranges(new)
         .zip(ranges(old))
-        .is_some_and(|(new, old)| new.extends(old))
+        .is_some_and(|(new, old)| new.adds_second_family_to(old))
 }
 
 fn required_action(path: &str) -> RequiredAction {
@@ -187,8 +187,9 @@ fn required_action(path: &str) -> RequiredAction {
 fn redacted(path: &str, value: &Value) -> String {
     let text = value.to_string();
     let is_secret = |name: &str| path.ends_with(name) || text.contains(&format!("\"{name}\":"));
-    let has_file_content = path.starts_with("files") && is_secret(FILE_CONTENT);
-    if has_file_content || (!path.starts_with(TAINTS) && SECRET_FIELDS.iter().any(|s| is_secret(s)))
+    let has_file_content = path.starts_with("files") && is_secret(FILE_CONTENT_FIELD);
+    if has_file_content
+        || (!path.starts_with(TAINTS_PATH) && SECRET_FIELDS.iter().any(|s| is_secret(s)))
     {
         "a secret".to_owned()
     } else if text.chars().count() > SHOWN_CHARS_MAX {

@@ -27,7 +27,7 @@ pub struct FieldErrors(Vec<FieldError>);
 
 impl FieldErrors {
     /// A single error.
-    pub fn one(path: impl Into<String>, message: impl Into<String>) -> FieldErrors {
+    pub fn single(path: impl Into<String>, message: impl Into<String>) -> FieldErrors {
         FieldErrors(vec![FieldError {
             path: path.into(),
             message: message.into(),
@@ -40,7 +40,7 @@ impl FieldErrors {
     }
 
     /// Returns the value if there are no errors.
-    pub(crate) fn check<T>(errors: Vec<FieldError>, value: T) -> Result<T, FieldErrors> {
+    pub(crate) fn ok_if_empty<T>(errors: Vec<FieldError>, value: T) -> Result<T, FieldErrors> {
         if errors.is_empty() {
             Ok(value)
         } else {
@@ -67,7 +67,7 @@ impl fmt::Display for FieldErrors {
 impl std::error::Error for FieldErrors {}
 
 /// Appends a field to a path, as in `registries."docker.io"`.
-pub(crate) fn field(parent: &str, name: &str) -> String {
+pub(crate) fn field_path(parent: &str, name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let dot = if parent.is_empty() { "" } else { "." };
     if name.chars().all(is_plain) {
@@ -78,7 +78,7 @@ pub(crate) fn field(parent: &str, name: &str) -> String {
 }
 
 /// The known name that is closest to this one, if it is close enough for a suggestion.
-pub fn closest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn closest_name<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let (distance, best) = known
         .into_iter()
         .map(|k| (distance(&name.to_lowercase(), &k.to_lowercase()), k))
@@ -110,8 +110,8 @@ mod tests {
     #[test]
     fn a_misspelt_name_finds_the_closest_known_one() {
         let known = ["endpoints", "token", "caPin"];
-        assert_eq!(closest("endpoint", known), Some("endpoints"));
-        assert_eq!(closest("CAPIN", known), Some("caPin"));
-        assert_eq!(closest("hostname", known), None);
+        assert_eq!(closest_name("endpoint", known), Some("endpoints"));
+        assert_eq!(closest_name("CAPIN", known), Some("caPin"));
+        assert_eq!(closest_name("hostname", known), None);
     }
 }

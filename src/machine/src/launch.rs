@@ -96,7 +96,7 @@ impl MachineConfig {
                 });
             }
         }
-        files.extend(registries(&dir_to_clear, &self.registries));
+        files.extend(registry_files(&dir_to_clear, &self.registries));
         files.extend(
             self.files
                 .iter()
@@ -176,7 +176,7 @@ impl MachineConfig {
 }
 
 /// The registry configuration of containerd and the credentials of the kubelet.
-fn registries(dir: &Path, configs: &BTreeMap<String, RegistryConfig>) -> Vec<FileSpec> {
+fn registry_files(dir: &Path, configs: &BTreeMap<String, RegistryConfig>) -> Vec<FileSpec> {
     let mut files = Vec::new();
     let mut logins = BTreeMap::new();
     for (name, config) in configs {

@@ -35,7 +35,7 @@ pub use secret::Secret;
 /// # Errors
 /// All errors of the document.
 pub fn parse(text: &str) -> Result<MachineConfig, FieldErrors> {
-    decode_and_validate(versions::upgrade(decode::yaml(text)?)?)
+    decode_and_validate(versions::upgrade(decode::parse_yaml(text)?)?)
 }
 
 /// Decodes and validates a document of the newest version.
@@ -60,7 +60,7 @@ fn decode_and_validate(document: Value) -> Result<MachineConfig, FieldErrors> {
             .into_iter()
             .filter(|e| !is_reported(e)),
     );
-    FieldErrors::check(errors, config)
+    FieldErrors::ok_if_empty(errors, config)
 }
 
 /// The path of the outermost list that contains this path, or the path itself.
@@ -75,7 +75,7 @@ impl MachineConfig {
     /// Never: every config can be serialised.
     pub fn to_yaml(&self) -> String {
         let text = serde_yaml_ng::to_string(self).expect("a config can be serialised");
-        let (version, kind) = (versions::newest(), versions::KIND);
+        let (version, kind) = (versions::newest_api_version(), versions::KIND);
         format!("apiVersion: {version}\nkind: {kind}\n{text}")
     }
 }

@@ -5,7 +5,7 @@
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 
-use crate::sources::{ConfigCandidate, ConfigSource, DOCUMENT_BYTES_MAX, short_name};
+use crate::sources::{ConfigCandidate, ConfigSource, DOCUMENT_BYTES_MAX, short_host_name};
 
 /// The address of all metadata services.
 pub const ADDRESS: SocketAddr =
@@ -41,7 +41,7 @@ const fn get(path: &'static str, header: &'static str) -> Request {
     }
 }
 
-const GOOGLE: &str = "Metadata-Flavor: Google\r\n";
+const GOOGLE_HEADER: &str = "Metadata-Flavor: Google\r\n";
 
 const SERVICES: [MetadataService; 4] = [
     MetadataService {
@@ -62,8 +62,11 @@ const SERVICES: [MetadataService; 4] = [
         cloud: "Google Cloud",
         dmi_prefix: "Google",
         session: None,
-        user_data: get("/computeMetadata/v1/instance/attributes/user-data", GOOGLE),
-        host_name: get("/computeMetadata/v1/instance/hostname", GOOGLE),
+        user_data: get(
+            "/computeMetadata/v1/instance/attributes/user-data",
+            GOOGLE_HEADER,
+        ),
+        host_name: get("/computeMetadata/v1/instance/hostname", GOOGLE_HEADER),
     },
     MetadataService {
         cloud: "Hetzner Cloud",
@@ -114,7 +117,7 @@ impl MetadataService {
         Ok(Some(ConfigCandidate {
             source: ConfigSource::Metadata,
             text,
-            host_name: short_name(&String::from_utf8_lossy(&name)),
+            host_name: short_host_name(&String::from_utf8_lossy(&name)),
         }))
     }
 }

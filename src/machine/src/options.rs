@@ -439,17 +439,17 @@ impl Options {
     /// # Errors
     /// All errors of the file.
     pub fn parse(text: &str) -> Result<Options, FieldErrors> {
-        let value = match decode::yaml(text)? {
+        let value = match decode::parse_yaml(text)? {
             Value::Null => Value::Object(Map::new()),
             value => value,
         };
         let Decoded { value, errors } = decode::deserialize_collecting_errors(value);
-        FieldErrors::check(errors, value.unwrap_or_default())
+        FieldErrors::ok_if_empty(errors, value.unwrap_or_default())
     }
 
-    /// Merges two sets of options, using the values of `under` for the options that are not set.
-    pub fn or(self, under: Options) -> Options {
-        layer!(self, under,
+    /// Merges two sets of options, using the values of `fallback` for the options that are not set.
+    pub fn with_fallback(self, fallback: Options) -> Options {
+        layer!(self, fallback,
             data_dir config_dir run_dir pod_logs_dir pod_manifest_path bind_address secure_port advertise_address peer_port
             peer_address api_virtual_ip tls_san
             authentication_config service_account_issuer service_account_jwks_uri

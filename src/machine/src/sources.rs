@@ -2,7 +2,7 @@
 //!
 //! | source | contents |
 //! |---|---|
-//! | the kernel's command line | `kontiki.config=` and a document without secrets in base64 (URL-safe); single fields, see [`ARGUMENTS`] |
+//! | the kernel's command line | `kontiki.config=` and a document without secrets in base64 (URL-safe); single fields, see [`FIELD_ARGUMENTS`] |
 //! | the EFI system partition (ESP) | the file `kontiki.yaml` |
 //! | a volume labelled `cidata` (NoCloud) | `user-data`; the machine's name in `meta-data` |
 //! | a volume labelled `config-2` (config drive) | `openstack/latest/user_data`; the name in `openstack/latest/meta_data.json` |
@@ -23,13 +23,13 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::config::MachineConfig;
-use crate::field_error::{FieldError, FieldErrors, closest};
+use crate::field_error::{FieldError, FieldErrors, closest_name};
 use crate::{decode, versions};
 
 /// The largest accepted document; clouds allow 16 to 64 KiB of user data.
 pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 /// Kernel arguments for single fields, with the path of the field. `kontiki.endpoints` is a list separated by commas.
-pub const ARGUMENTS: [(&str, &[&str]); 4] = [
+pub const FIELD_ARGUMENTS: [(&str, &[&str]); 4] = [
     ("kontiki.role", &["role"]),
     ("kontiki.caPin", &["cluster", "caPin"]),
     ("kontiki.name", &["node", "name"]),
@@ -220,11 +220,11 @@ fn host_name(metadata: &[u8]) -> Option<String> {
         hostname: Option<String>,
     }
     let metadata: Metadata = serde_yaml_ng::from_slice(metadata).ok()?;
-    short_name(&metadata.local_hostname.or(metadata.hostname)?)
+    short_host_name(&metadata.local_hostname.or(metadata.hostname)?)
 }
 
 /// Strips the domain, which belongs to the cloud, from a host name.
-pub(crate) fn short_name(full: &str) -> Option<String> {
+pub(crate) fn short_host_name(full: &str) -> Option<String> {
     let name = full.trim().split('.').next()?.to_ascii_lowercase();
     (!name.is_empty()).then_some(name)
 }
@@ -262,7 +262,7 @@ pub fn resolve(
         match &first {
             None => first = Some((candidate.source, value)),
             Some((source, known)) => {
-                let paths = crate::diff::paths(known, &value);
+                let paths = crate::diff::changed_paths(known, &value);
                 if !paths.is_empty() {
                     return Err(SourceError::Conflict {
                         first: *source,
@@ -295,13 +295,13 @@ pub fn resolve(
 fn parse_document(text: &[u8]) -> Result<Value, FieldErrors> {
     if text.len() > DOCUMENT_BYTES_MAX {
         let message = format!("longer than {DOCUMENT_BYTES_MAX} bytes");
-        return Err(FieldErrors::one("", message));
+        return Err(FieldErrors::single("", message));
     }
     let text = std::str::from_utf8(text).map_err(|_| {
         let message = "not UTF-8 text; provide the document without compression";
-        FieldErrors::one("", message)
+        FieldErrors::single("", message)
     })?;
-    versions::upgrade(decode::yaml(text)?)
+    versions::upgrade(decode::parse_yaml(text)?)
 }
 
 fn refuse_secrets(document: &Value) -> Result<(), FieldErrors> {
@@ -311,7 +311,7 @@ fn refuse_secrets(document: &Value) -> Result<(), FieldErrors> {
         path,
         message: message.to_owned(),
     });
-    FieldErrors::check(errors.collect(), ())
+    FieldErrors::ok_if_empty(errors.collect(), ())
 }
 
 /// Sets a field and replaces parents that are not objects.
@@ -348,13 +348,13 @@ impl KernelArguments {
                 let text = BASE64.decode(text).map_err(|e| {
                     let message =
                         format!("not base64 ({e}); the kernel may have truncated the line");
-                    FieldErrors::one(CONFIG_ARGUMENT, message)
+                    FieldErrors::single(CONFIG_ARGUMENT, message)
                 })?;
                 arguments.document = Some(text);
                 continue;
             }
-            let Some((_, path)) = ARGUMENTS.iter().find(|(known, _)| *known == name) else {
-                return Err(FieldErrors::one(name, unknown_argument(name)));
+            let Some((_, path)) = FIELD_ARGUMENTS.iter().find(|(known, _)| *known == name) else {
+                return Err(FieldErrors::single(name, unknown_argument(name)));
             };
             let value = if name == ENDPOINTS_ARGUMENT {
                 value.split(',').map(Value::from).collect()
@@ -368,11 +368,11 @@ impl KernelArguments {
 }
 
 fn unknown_argument(name: &str) -> String {
-    let known = ARGUMENTS.iter().map(|(known, _)| *known);
+    let known = FIELD_ARGUMENTS.iter().map(|(known, _)| *known);
     let known = known.chain([CONFIG_ARGUMENT]);
     // The common prefix would make all names similar.
     let suffixes = known.clone().map(|k| &k[ARGUMENT_PREFIX.len()..]);
-    match closest(&name[ARGUMENT_PREFIX.len()..], suffixes) {
+    match closest_name(&name[ARGUMENT_PREFIX.len()..], suffixes) {
         Some(suggestion) => {
             format!("unknown argument; did you mean {ARGUMENT_PREFIX}{suggestion}?")
         }

@@ -10,7 +10,7 @@ use crate::config::{
     ClusterConfig, FileConfig, InitConfig, KeyPair, LinkConfig, MachineConfig, NodeConfig,
     RegistryConfig, Role,
 };
-use crate::field_error::{FieldError, field};
+use crate::field_error::{FieldError, field_path};
 use crate::options::Options;
 use crate::secret::Secret;
 use crate::sources;
@@ -24,9 +24,9 @@ const LINK_NAME_BYTES_MAX: usize = 15;
 /// Valid MTUs; IPv4 needs at least 576.
 const MTU_BYTES: std::ops::RangeInclusive<u32> = 576..=65_535;
 /// Writable directories; the rest of the file system is read-only.
-const WRITABLE: [&str; 4] = ["/etc/cni/net.d", "/opt/cni/bin", "/run", "/var"];
+const WRITABLE_DIRS: [&str; 4] = ["/etc/cni/net.d", "/opt/cni/bin", "/run", "/var"];
 /// Directories that Kontiki manages itself.
-const RESERVED: [&str; 3] = ["/etc/kontiki", "/run/kontiki", "/var/lib/kontiki"];
+const RESERVED_DIRS: [&str; 3] = ["/etc/kontiki", "/run/kontiki", "/var/lib/kontiki"];
 /// Options that other fields or the node image set.
 pub(crate) const RESERVED_OPTIONS: [(&str, &str); 17] = [
     ("nodeName", "use `node.name` instead"),
@@ -68,11 +68,11 @@ impl ErrorList {
     }
 
     /// Adds errors for an invalid certificate or key.
-    fn check_pair(&mut self, path: &str, certificate: &str, key: &Secret) {
-        self.check_certificate(field(path, "certificate"), certificate);
+    fn check_key_pair(&mut self, path: &str, certificate: &str, key: &Secret) {
+        self.check_certificate(field_path(path, "certificate"), certificate);
         if !is_pem(key.expose(), "PRIVATE KEY") {
             self.add(
-                field(path, "key"),
+                field_path(path, "key"),
                 "not a private key; paste the text of a PEM file (PKCS #8)",
             );
         }
@@ -85,7 +85,7 @@ impl ErrorList {
     }
 
     /// Adds the first message of an upstream name check, if there is one.
-    fn add_first(&mut self, path: &str, value: &str, messages: &[String]) {
+    fn add_first_message(&mut self, path: &str, value: &str, messages: &[String]) {
         if let Some(e) = messages.first() {
             self.add(path, format!("{value:?} is not valid: {e}"));
         }
@@ -95,9 +95,9 @@ impl ErrorList {
 /// All errors of a document whose types are valid.
 pub(crate) fn validate(config: &MachineConfig) -> Vec<FieldError> {
     let mut errors = ErrorList::default();
-    cluster(config.role, &config.cluster, &mut errors);
-    node(&config.node, &mut errors);
-    network(config, &mut errors);
+    validate_cluster(config.role, &config.cluster, &mut errors);
+    validate_node(&config.node, &mut errors);
+    validate_network(config, &mut errors);
     if let Some(disk) = &config.disks.state
         && !disk.starts_with("/dev")
     {
@@ -107,7 +107,7 @@ pub(crate) fn validate(config: &MachineConfig) -> Vec<FieldError> {
         );
     }
     for (name, r) in &config.registries {
-        registry(name, r, &mut errors);
+        validate_registry(name, r, &mut errors);
     }
     for (i, server) in config.time.servers.iter().enumerate() {
         if !is_host(server) {
@@ -134,21 +134,21 @@ pub(crate) fn validate(config: &MachineConfig) -> Vec<FieldError> {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/".contains(c);
         if !name.contains(['.', '/']) || !name.chars().all(is_plain) || name.contains("..") {
             errors.add(
-                field("kernel.sysctls", name),
+                field_path("kernel.sysctls", name),
                 "not a kernel setting; write it as vm.max_map_count",
             );
         }
     }
-    files(&config.files, &mut errors);
+    validate_files(&config.files, &mut errors);
     if let Some(api) = &config.api {
         errors.check_certificate("api.ca", &api.ca);
-        errors.check_pair("api", &api.certificate, &api.key);
+        errors.check_key_pair("api", &api.certificate, &api.key);
     }
-    options(&config.options, &mut errors);
+    validate_options(&config.options, &mut errors);
     errors.0
 }
 
-fn cluster(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
+fn validate_cluster(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
     for (i, endpoint) in cluster.endpoints.iter().enumerate() {
         if host_of(endpoint).is_none() {
             errors.add(
@@ -167,10 +167,10 @@ fn cluster(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
         }
     }
     if let Some(t) = &cluster.token {
-        token("cluster.token", t, errors);
+        validate_token("cluster.token", t, errors);
     }
     let Some(init) = &cluster.init else {
-        join(role, cluster, errors);
+        validate_join(role, cluster, errors);
         return;
     };
     if role == Role::Worker {
@@ -185,11 +185,11 @@ fn cluster(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
             "a machine that bootstraps a cluster has `cluster.init.masterToken` instead; remove this field",
         );
     }
-    bootstrap(cluster, init, errors);
+    validate_bootstrap(cluster, init, errors);
 }
 
 /// Checks the fields that a machine needs to join a cluster.
-fn join(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
+fn validate_join(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
     let command = if role.is_master() {
         "`kontiki token create --role server --print-join-command` on a master"
     } else {
@@ -226,9 +226,9 @@ fn join(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
     }
 }
 
-fn bootstrap(cluster: &ClusterConfig, init: &InitConfig, errors: &mut ErrorList) {
+fn validate_bootstrap(cluster: &ClusterConfig, init: &InitConfig, errors: &mut ErrorList) {
     if let Some(KeyPair { certificate, key }) = &init.ca {
-        errors.check_pair("cluster.init.ca", certificate, key);
+        errors.check_key_pair("cluster.init.ca", certificate, key);
     } else if cluster.ca_pin.is_some() {
         errors.add(
             "cluster.caPin",
@@ -240,7 +240,7 @@ fn bootstrap(cluster: &ClusterConfig, init: &InitConfig, errors: &mut ErrorList)
         ("workerToken", &init.worker_token),
     ] {
         if let Some(t) = t {
-            token(&format!("cluster.init.{name}"), t, errors);
+            validate_token(&format!("cluster.init.{name}"), t, errors);
         }
     }
     let id = |t: &Option<Secret>| {
@@ -255,7 +255,7 @@ fn bootstrap(cluster: &ClusterConfig, init: &InitConfig, errors: &mut ErrorList)
     }
 }
 
-fn token(path: &str, value: &Secret, errors: &mut ErrorList) {
+fn validate_token(path: &str, value: &Secret, errors: &mut ErrorList) {
     let is_part = |s: &str, n: usize| {
         s.len() == n
             && s.bytes()
@@ -270,14 +270,14 @@ fn token(path: &str, value: &Secret, errors: &mut ErrorList) {
     }
 }
 
-fn node(node: &NodeConfig, errors: &mut ErrorList) {
+fn validate_node(node: &NodeConfig, errors: &mut ErrorList) {
     if let Some(name) = &node.name {
-        errors.add_first("node.name", name, &names::dns1123_subdomain(name));
+        errors.add_first_message("node.name", name, &names::dns1123_subdomain(name));
     }
     for (key, value) in &node.labels {
-        let path = field("node.labels", key);
-        errors.add_first(&path, key, &names::qualified_name(key));
-        errors.add_first(&path, value, &names::label_value(value));
+        let path = field_path("node.labels", key);
+        errors.add_first_message(&path, key, &names::qualified_name(key));
+        errors.add_first_message(&path, value, &names::label_value(value));
         if !node_labels::kubelet_may_set(key) {
             errors.add(
                 path,
@@ -287,8 +287,8 @@ fn node(node: &NodeConfig, errors: &mut ErrorList) {
     }
     for (i, taint) in node.taints.iter().enumerate() {
         let path = |name: &str| format!("node.taints[{i}].{name}");
-        errors.add_first(&path("key"), &taint.key, &names::qualified_name(&taint.key));
-        errors.add_first(
+        errors.add_first_message(&path("key"), &taint.key, &names::qualified_name(&taint.key));
+        errors.add_first_message(
             &path("value"),
             &taint.value,
             &names::label_value(&taint.value),
@@ -296,11 +296,11 @@ fn node(node: &NodeConfig, errors: &mut ErrorList) {
     }
 }
 
-fn network(config: &MachineConfig, errors: &mut ErrorList) {
+fn validate_network(config: &MachineConfig, errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
     for (i, l) in config.network.links.iter().enumerate() {
         let path = format!("network.links[{i}]");
-        link(&path, l, errors);
+        validate_link(&path, l, errors);
         let name = l.name.as_ref().or(l.mac.as_ref());
         if let Some(name) = name
             && !seen.insert(name.to_lowercase())
@@ -310,11 +310,11 @@ fn network(config: &MachineConfig, errors: &mut ErrorList) {
     }
     for (i, domain) in config.network.search_domains.iter().enumerate() {
         let path = format!("network.searchDomains[{i}]");
-        errors.add_first(&path, domain, &names::dns1123_subdomain(domain));
+        errors.add_first_message(&path, domain, &names::dns1123_subdomain(domain));
     }
 }
 
-fn link(path: &str, link: &LinkConfig, errors: &mut ErrorList) {
+fn validate_link(path: &str, link: &LinkConfig, errors: &mut ErrorList) {
     match (&link.name, &link.mac) {
         (None, None) => errors.add(path, "required: the `name` or the `mac` of the link"),
         (Some(_), Some(_)) => errors.add(
@@ -366,8 +366,8 @@ fn link(path: &str, link: &LinkConfig, errors: &mut ErrorList) {
     }
 }
 
-fn registry(name: &str, registry: &RegistryConfig, errors: &mut ErrorList) {
-    let path = field("registries", name);
+fn validate_registry(name: &str, registry: &RegistryConfig, errors: &mut ErrorList) {
+    let path = field_path("registries", name);
     if !is_host(name.rsplit_once(':').map_or(name, |(host, _)| host)) || name.contains('/') {
         errors.add(
             &path,
@@ -415,20 +415,20 @@ fn registry(name: &str, registry: &RegistryConfig, errors: &mut ErrorList) {
     }
 }
 
-fn files(files: &[FileConfig], errors: &mut ErrorList) {
+fn validate_files(files: &[FileConfig], errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
     for (i, file) in files.iter().enumerate() {
         let (path, file_path) = (format!("files[{i}].path"), file.path.display());
         let below = |dirs: &[&str]| dirs.iter().any(|d| file.path.starts_with(d));
-        if !is_normalized(&file.path) || !below(&WRITABLE) {
+        if !is_normalized(&file.path) || !below(&WRITABLE_DIRS) {
             errors.add(
                 path,
                 format!(
                     "{file_path} is not writable; use a path below {}",
-                    WRITABLE.join(", ")
+                    WRITABLE_DIRS.join(", ")
                 ),
             );
-        } else if below(&RESERVED) {
+        } else if below(&RESERVED_DIRS) {
             errors.add(
                 path,
                 format!("{file_path} is managed by Kontiki; use the other fields of this document"),
@@ -439,7 +439,7 @@ fn files(files: &[FileConfig], errors: &mut ErrorList) {
     }
 }
 
-fn options(options: &Options, errors: &mut ErrorList) {
+fn validate_options(options: &Options, errors: &mut ErrorList) {
     let set = serde_json::to_value(options).unwrap_or_default();
     for (name, message) in RESERVED_OPTIONS {
         if set.get(name).is_some() {

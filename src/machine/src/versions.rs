@@ -6,7 +6,7 @@
 
 use serde_json::Value;
 
-use crate::field_error::{FieldErrors, closest};
+use crate::field_error::{FieldErrors, closest_name};
 
 /// The `kind` of the document.
 pub const KIND: &str = "MachineConfig";
@@ -24,7 +24,7 @@ const VERSIONS: [Version; 1] = [Version {
 }];
 
 /// The newest version, in which configs are written.
-pub fn newest() -> &'static str {
+pub fn newest_api_version() -> &'static str {
     VERSIONS[VERSIONS.len() - 1].name
 }
 
@@ -35,10 +35,10 @@ pub fn newest() -> &'static str {
 pub(crate) fn upgrade(mut document: Value) -> Result<Value, FieldErrors> {
     let hint = format!(
         "a machine config begins with `apiVersion: {}` and `kind: {KIND}`",
-        newest()
+        newest_api_version()
     );
     let Value::Object(fields) = &mut document else {
-        return Err(FieldErrors::one(
+        return Err(FieldErrors::single(
             "",
             format!("not a machine config; {hint}"),
         ));
@@ -49,13 +49,13 @@ pub(crate) fn upgrade(mut document: Value) -> Result<Value, FieldErrors> {
             Some(kind) => format!("{kind} is not {KIND}; {hint}"),
             None => format!("required; {hint}"),
         };
-        return Err(FieldErrors::one("kind", message));
+        return Err(FieldErrors::single("kind", message));
     }
     let version = fields.remove("apiVersion");
     let name = version.as_ref().and_then(Value::as_str).unwrap_or_default();
     let Some(index) = VERSIONS.iter().position(|v| v.name == name) else {
         let known = || VERSIONS.iter().map(|v| v.name);
-        let message = match closest(name, known()) {
+        let message = match closest_name(name, known()) {
             _ if name.is_empty() => format!("required; {hint}"),
             Some(_) => format!(
                 "unknown version {name:?}; this program supports {}, a newer one may support the document",
@@ -63,7 +63,7 @@ pub(crate) fn upgrade(mut document: Value) -> Result<Value, FieldErrors> {
             ),
             None => format!("{name:?} is not a machine config version; {hint}"),
         };
-        return Err(FieldErrors::one("apiVersion", message));
+        return Err(FieldErrors::single("apiVersion", message));
     };
     for version in &VERSIONS[index..] {
         (version.upgrade)(&mut document);

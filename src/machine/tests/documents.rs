@@ -9,15 +9,15 @@ use kontiki_machine::{MachineConfig, Role, parse};
 
 const PIN: &str = "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-fn golden(name: &str) -> PathBuf {
+fn golden_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/golden")
         .join(name)
 }
 
 /// Compares text with a golden file. With `KONTIKI_REWRITE=1` the file is written instead.
-fn compare(name: &str, text: &str) {
-    let path = golden(name);
+fn assert_matches_golden(name: &str, text: &str) {
+    let path = golden_path(name);
     if std::env::var_os("KONTIKI_REWRITE").is_some() {
         std::fs::write(&path, text).expect("written");
     }
@@ -25,10 +25,10 @@ fn compare(name: &str, text: &str) {
     assert_eq!(text, want, "{name}: KONTIKI_REWRITE=1 rewrites it");
 }
 
-fn worker(more: &str) -> String {
+fn worker_document(extra_yaml: &str) -> String {
     format!(
         "apiVersion: kontiki.dev/v1\nkind: MachineConfig\nrole: worker\ncluster:\n  endpoints: [\"192.0.2.1:6443\"]\n  \
-         token: abcdef.0123456789abcdef\n  caPin: {PIN}\n{more}"
+         token: abcdef.0123456789abcdef\n  caPin: {PIN}\n{extra_yaml}"
     )
 }
 
@@ -40,16 +40,16 @@ fn errors(text: &str) -> Vec<String> {
 
 #[test]
 fn old_versions_are_still_supported() {
-    let text = std::fs::read_to_string(golden("v1.yaml")).expect("a document");
+    let text = std::fs::read_to_string(golden_path("v1.yaml")).expect("a document");
     let config = parse(&text).expect("valid");
     let written = config.to_yaml();
-    compare("v1.read.yaml", &written);
+    assert_matches_golden("v1.read.yaml", &written);
     assert_eq!(parse(&written).expect("the output is valid"), config);
 }
 
 #[test]
 fn omitted_fields_have_defaults() {
-    let config = parse(&worker("")).expect("valid");
+    let config = parse(&worker_document("")).expect("valid");
     assert_eq!(config.role, Role::Worker);
     assert_eq!(config.time.servers, ["time.cloudflare.com"]);
     assert!(config.network.links.is_empty());
@@ -96,7 +96,7 @@ options:
   maxPods: many
   nodeName: x
 ";
-    compare("problems.txt", &format!("{}\n", errors(text).join("\n")));
+    assert_matches_golden("problems.txt", &format!("{}\n", errors(text).join("\n")));
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn errors_contain_a_hint() {
             "apiVersion: kontiki.dev/v9\nkind: MachineConfig\n",
             "a newer one may support the document",
         ),
-        (&worker("role: master\n"), "duplicate entry"),
+        (&worker_document("role: master\n"), "duplicate entry"),
         (&master("{}"), "set `cluster.init: {}`"),
         (
             &master("{init: {}, token: abcdef.0123456789abcdef}"),
@@ -135,53 +135,56 @@ fn errors_contain_a_hint() {
             &master("{init: {ca: {certificate: x, key: y}}}"),
             "cluster.init.ca.key: not a private key",
         ),
-        (&worker("disks: {state: vdb}\n"), "write it as /dev/vdb"),
         (
-            &worker("registries: {\"https://x\": {}}\n"),
+            &worker_document("disks: {state: vdb}\n"),
+            "write it as /dev/vdb",
+        ),
+        (
+            &worker_document("registries: {\"https://x\": {}}\n"),
             "write it as docker.io",
         ),
         (
-            &worker("registries: {x.example: {username: u}}\n"),
+            &worker_document("registries: {x.example: {username: u}}\n"),
             "user name and password must be set together",
         ),
         (
-            &worker("kernel: {arguments: [a b]}\n"),
+            &worker_document("kernel: {arguments: [a b]}\n"),
             "use one list item for each",
         ),
         (
-            &worker("kernel: {arguments: [kontiki.token=x]}\n"),
+            &worker_document("kernel: {arguments: [kontiki.token=x]}\n"),
             "every pod can read them",
         ),
         (
-            &worker("kernel: {sysctls: {vm.x: [1]}}\n"),
+            &worker_document("kernel: {sysctls: {vm.x: [1]}}\n"),
             "[1] is not a string",
         ),
         (
-            &worker("network: {links: [{name: a, addresses: [10.0.0.1]}]}\n"),
+            &worker_document("network: {links: [{name: a, addresses: [10.0.0.1]}]}\n"),
             "\"10.0.0.1\" has no prefix length; write it as 10.0.0.1/24",
         ),
         (
-            &worker("network: {links: [{dhcp: true}]}\n"),
+            &worker_document("network: {links: [{dhcp: true}]}\n"),
             "the `name` or the `mac` of the link",
         ),
         (
-            &worker("network: {links: [{name: a}, {name: a}]}\n"),
+            &worker_document("network: {links: [{name: a}, {name: a}]}\n"),
             "duplicate link a",
         ),
         (
-            &worker("options: {dataDir: /x}\n"),
+            &worker_document("options: {dataDir: /x}\n"),
             "the node image sets this option",
         ),
         (
-            &worker("files: [{path: /var/../usr/x, content: x}]\n"),
+            &worker_document("files: [{path: /var/../usr/x, content: x}]\n"),
             "use a path below",
         ),
         (
-            &worker("files: [{path: /etc/kontiki/config.yaml, content: x}]\n"),
+            &worker_document("files: [{path: /etc/kontiki/config.yaml, content: x}]\n"),
             "use a path below",
         ),
         (
-            &worker("files: [{path: /var/lib/kontiki/x, content: x}]\n"),
+            &worker_document("files: [{path: /var/lib/kontiki/x, content: x}]\n"),
             "is managed by Kontiki",
         ),
     ] {
@@ -196,7 +199,7 @@ fn errors_contain_a_hint() {
 
 #[test]
 fn the_launch_spec_has_options_token_and_files() {
-    let text = std::fs::read_to_string(golden("v1.yaml")).expect("a document");
+    let text = std::fs::read_to_string(golden_path("v1.yaml")).expect("a document");
     let launch = parse(&text).expect("valid").launch_spec();
     let mut text = format!("kontiki {}\n", launch.arguments.join(" "));
     for (name, value) in &launch.environment {
@@ -215,7 +218,7 @@ fn the_launch_spec_has_options_token_and_files() {
             f.content.expose()
         );
     }
-    compare("v1.launch.txt", &text);
+    assert_matches_golden("v1.launch.txt", &text);
 }
 
 #[test]
@@ -228,8 +231,8 @@ fn the_command_line_selects_between_joining_and_bootstrapping() {
             .join(" ")
     };
     let joins = format!("join 192.0.2.1:6443 --discovery-token-ca-cert-hash {PIN}");
-    assert_eq!(arguments(&worker("")), joins);
-    let master = worker("").replace("role: worker", "role: master");
+    assert_eq!(arguments(&worker_document("")), joins);
+    let master = worker_document("").replace("role: worker", "role: master");
     assert_eq!(arguments(&master), format!("{joins} --server --wait"));
     let init = InitConfig {
         worker_token: Some("bbbbbb.0123456789abcdef".into()),
@@ -247,8 +250,8 @@ fn the_command_line_selects_between_joining_and_bootstrapping() {
 #[test]
 fn a_change_names_its_required_action_and_hides_secrets() {
     let read = |text: &str| -> MachineConfig { parse(text).expect("valid") };
-    let old = read(&worker("kernel: {sysctls: {vm.swappiness: 10}}\n"));
-    let new = worker("kernel: {sysctls: {vm.swappiness: 20}}\noptions: {maxPods: 50}\n");
+    let old = read(&worker_document("kernel: {sysctls: {vm.swappiness: 10}}\n"));
+    let new = worker_document("kernel: {sysctls: {vm.swappiness: 20}}\noptions: {maxPods: 50}\n");
     let new = read(&new.replace("0123456789abcdef\n  caPin", "fedcba9876543210\n  caPin"));
     assert_eq!(changes(&old, &old), []);
     let all = changes(&old, &new);
@@ -270,12 +273,12 @@ fn a_change_names_its_required_action_and_hides_secrets() {
 #[test]
 fn messages_hide_the_content_of_files() {
     let with_file = |content: &str| {
-        parse(&worker(&format!(
+        parse(&worker_document(&format!(
             "files: [{{path: /var/a, content: {content}}}]\n"
         )))
     };
     let new = with_file("hunter2").expect("valid");
-    for old in [parse(&worker("")), with_file("hunter1")] {
+    for old in [parse(&worker_document("")), with_file("hunter1")] {
         let all = changes(&old.expect("valid"), &new);
         assert_eq!(all.len(), 1);
         assert!(!all[0].to_string().contains("hunter"), "{}", all[0]);
@@ -286,7 +289,7 @@ fn messages_hide_the_content_of_files() {
 
 #[test]
 fn the_required_action_is_the_same_for_adding_changing_and_removing_a_field() {
-    let read = |more: &str| parse(&worker(more)).expect("valid");
+    let read = |more: &str| parse(&worker_document(more)).expect("valid");
     let required = |old: &str, new: &str| {
         let all = changes(&read(old), &read(new));
         all.iter().map(|c| c.action).max()

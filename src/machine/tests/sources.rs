@@ -22,7 +22,7 @@ fn candidates(source: ConfigSource, files: &[(&str, &str)]) -> Vec<ConfigCandida
     found.into_iter().collect()
 }
 
-fn name(found: &ResolvedConfig) -> Option<&str> {
+fn node_name(found: &ResolvedConfig) -> Option<&str> {
     found.config.node.name.as_deref()
 }
 
@@ -40,7 +40,7 @@ fn volumes_in_the_layouts_of_cloud_init_are_read() {
     );
     let found = resolve("quiet", nocloud).expect("valid");
     assert_eq!(
-        (found.source, name(&found)),
+        (found.source, node_name(&found)),
         (ConfigSource::NoCloud, Some("w1"))
     );
     let drive = candidates(
@@ -55,7 +55,7 @@ fn volumes_in_the_layouts_of_cloud_init_are_read() {
     );
     let found = resolve("", drive).expect("valid");
     assert_eq!(
-        (found.source, name(&found)),
+        (found.source, node_name(&found)),
         (ConfigSource::ConfigDrive, Some("w2"))
     );
     // A name in the document has precedence, and the EFI system partition provides no name.
@@ -64,9 +64,9 @@ fn volumes_in_the_layouts_of_cloud_init_are_read() {
         ConfigSource::NoCloud,
         &[("user-data", &named), ("meta-data", "local-hostname: x")],
     );
-    assert_eq!(name(&resolve("", both).expect("valid")), Some("mine"));
+    assert_eq!(node_name(&resolve("", both).expect("valid")), Some("mine"));
     let esp = candidates(ConfigSource::Esp, &[("kontiki.yaml", DOCUMENT)]);
-    assert_eq!(name(&resolve("", esp).expect("valid")), None);
+    assert_eq!(node_name(&resolve("", esp).expect("valid")), None);
     assert_eq!(
         candidates(
             ConfigSource::NoCloud,
@@ -104,7 +104,7 @@ fn the_command_line_contains_a_document_or_single_fields() {
     let esp = candidates(ConfigSource::Esp, &[("kontiki.yaml", DOCUMENT)]);
     let found = resolve("kontiki.name=rescued", esp).expect("valid");
     assert_eq!(
-        (found.source, name(&found)),
+        (found.source, node_name(&found)),
         (ConfigSource::Esp, Some("rescued"))
     );
     for (line, want) in [

@@ -182,8 +182,8 @@ mod tests {
             ..network()
         };
         assert!(write(dir.path(), &other).expect("writable"), "it changed");
-        let left: Vec<_> = std::fs::read_dir(dir.path()).expect("it exists").collect();
-        assert_eq!(left.len(), 1);
+        let files: Vec<_> = std::fs::read_dir(dir.path()).expect("it exists").collect();
+        assert_eq!(files.len(), 1);
         for _ in 0..2 {
             remove(dir.path(), dir.path()).expect("removable, also twice");
         }

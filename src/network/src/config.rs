@@ -10,7 +10,7 @@ use crate::mode::NetworkMode;
 
 /// The addresses of one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NetworkFamily {
+pub struct FamilyAddresses {
     /// The node's address, for traffic between nodes.
     pub node_ip: IpAddr,
     /// The pod range of the cluster.
@@ -19,10 +19,10 @@ pub struct NetworkFamily {
     pub service_cidr: IpNet,
 }
 
-impl NetworkFamily {
+impl FamilyAddresses {
     /// IPv4 with kubeadm's address ranges.
-    pub fn ipv4(node_ip: Ipv4Addr) -> NetworkFamily {
-        NetworkFamily {
+    pub fn ipv4(node_ip: Ipv4Addr) -> FamilyAddresses {
+        FamilyAddresses {
             node_ip: node_ip.into(),
             cluster_cidr: IpNet::new_assert([10, 244, 0, 0].into(), 16),
             service_cidr: IpNet::new_assert([10, 96, 0, 0].into(), 12),
@@ -30,7 +30,7 @@ impl NetworkFamily {
     }
 }
 
-impl HasIpFamily for NetworkFamily {
+impl HasIpFamily for FamilyAddresses {
     fn family(&self) -> IpFamily {
         self.cluster_cidr.family()
     }
@@ -42,7 +42,7 @@ pub struct NetworkConfig {
     /// The node's name.
     pub node_name: String,
     /// The address families of the cluster. Tunnel packets between the nodes use the primary family.
-    pub families: DualStack<NetworkFamily>,
+    pub families: DualStack<FamilyAddresses>,
     /// The directory of the CNI configuration.
     pub cni_conf_dir: PathBuf,
     /// The directory of the CNI plugins.
@@ -62,7 +62,10 @@ pub struct NetworkConfig {
 
 impl NetworkConfig {
     /// The defaults for a node: Debian's paths.
-    pub fn new(node_name: impl Into<String>, families: DualStack<NetworkFamily>) -> NetworkConfig {
+    pub fn new(
+        node_name: impl Into<String>,
+        families: DualStack<FamilyAddresses>,
+    ) -> NetworkConfig {
         NetworkConfig {
             node_name: node_name.into(),
             families,

@@ -25,7 +25,7 @@ mod underlay;
 mod wireguard_key;
 
 pub use cni::CniError;
-pub use config::{NetworkConfig, NetworkFamily};
+pub use config::{FamilyAddresses, NetworkConfig};
 pub use error::NetworkError;
 pub use mode::{NetworkMode, UnknownNetworkMode};
 pub use pod_network::{NetworkStatus, PodNetwork, cleanup};

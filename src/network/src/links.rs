@@ -59,8 +59,8 @@ pub(crate) async fn set_up(
         let family = underlay.address.family();
         enable_bridge_filter(sysctls, family).await?;
         match family {
-            IpFamily::V4 => forward_ipv4(sysctls, bridge, tunnel_link)?,
-            IpFamily::V6 => forward_ipv6(sysctls, bridge, tunnel_link, &underlay.link)?,
+            IpFamily::V4 => enable_ipv4_forwarding(sysctls, bridge, tunnel_link)?,
+            IpFamily::V6 => enable_ipv6_forwarding(sysctls, bridge, tunnel_link, &underlay.link)?,
         }
     }
     // The source addresses of the node's own packets to remote pods. They make the replies return through the tunnel.
@@ -89,7 +89,7 @@ pub(crate) async fn set_up(
     Ok(public_key)
 }
 
-fn forward_ipv4(
+fn enable_ipv4_forwarding(
     sysctls: &dyn Sysctls,
     bridge: &str,
     tunnel: Option<&str>,
@@ -107,7 +107,7 @@ fn forward_ipv4(
     Ok(())
 }
 
-fn forward_ipv6(
+fn enable_ipv6_forwarding(
     sysctls: &dyn Sysctls,
     bridge: &str,
     tunnel: Option<&str>,
@@ -157,7 +157,7 @@ mod tests {
         for (before, after) in [("0", "0"), ("1", "2"), ("2", "2")] {
             let sysctls = FakeSysctls::default();
             sysctls.set(NAME, before).expect("works");
-            forward_ipv6(&sysctls, "kontiki0", Some(VXLAN_LINK), "eth0").expect("works");
+            enable_ipv6_forwarding(&sysctls, "kontiki0", Some(VXLAN_LINK), "eth0").expect("works");
             assert_eq!(sysctls.get(NAME).expect("works"), after);
         }
     }

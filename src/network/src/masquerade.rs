@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use kontiki_base::HasIpFamily;
 use kontiki_host::nft::{self, delete_table_commands};
 
-use crate::config::NetworkFamily;
+use crate::config::FamilyAddresses;
 use crate::routing_state::{TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK};
 
 /// The name of the table.
@@ -19,13 +19,13 @@ pub(crate) const CHAIN: &str = "postrouting";
 
 /// The commands that replace the table. Packets to `direct_nodes`, the nodes that are reached without a tunnel, are not masqueraded.
 pub(crate) fn commands(
-    network_family: &NetworkFamily,
+    network_family: &FamilyAddresses,
     bridge: &str,
     pod_cidr: IpNet,
     direct_nodes: &BTreeSet<IpAddr>,
 ) -> String {
     let family = network_family.family();
-    let table = nft::table(family, TABLE);
+    let table = nft::qualified_table_name(family, TABLE);
     let (ip, address) = (nft::family_name(family), nft::address_type(family));
     let mut text = delete_table_commands(&table);
     text += &format!("add table {table}\nadd set {table} direct-nodes {{ type {address}; }}\n");

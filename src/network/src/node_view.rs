@@ -94,7 +94,7 @@ impl View for NodeView {
 pub(crate) struct NetworkNode {
     pub(crate) name: String,
     /// `metadata.creationTimestamp`; empty if it is missing.
-    pub(crate) created: String,
+    pub(crate) creation_timestamp: String,
     /// The node's pod range.
     pub(crate) pod_cidr: IpNet,
     /// The node's internal address; `None` until its kubelet has reported it.
@@ -142,15 +142,19 @@ impl NodeView {
         internal.find_map(|a| family.parse(&a.address))
     }
 
-    /// The node as part of the pod network of a family; `None` without a valid pod range. `tunnel` is the family of tunnel packets.
-    pub(crate) fn network_node(&self, family: IpFamily, tunnel: IpFamily) -> Option<NetworkNode> {
+    /// The node as part of the pod network of a family; `None` without a valid pod range. `tunnel_family` is the family of tunnel packets.
+    pub(crate) fn network_node(
+        &self,
+        family: IpFamily,
+        tunnel_family: IpFamily,
+    ) -> Option<NetworkNode> {
         let annotation = |name| self.metadata.annotations.get(name);
         Some(NetworkNode {
             name: self.metadata.name.clone(),
-            created: self.metadata.creation_timestamp.clone().unwrap_or_default(),
+            creation_timestamp: self.metadata.creation_timestamp.clone().unwrap_or_default(),
             pod_cidr: self.pod_range(family)?,
             address: self.address(family),
-            tunnel_address: self.address(tunnel),
+            tunnel_address: self.address(tunnel_family),
             mode: annotation(MODE_ANNOTATION).and_then(|m| m.parse().ok()),
             mtu_bytes: annotation(MTU_ANNOTATION)
                 .and_then(|m| m.parse().ok())

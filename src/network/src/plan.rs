@@ -12,7 +12,8 @@ use kontiki_host::{Mac, Route, RouteKind, RoutingRule, Vxlan, WireGuardPublicKey
 use crate::mode::{NetworkMode, Transport};
 use crate::node_view::NetworkNode;
 use crate::routing_state::{
-    NODES_TABLE, PROTOCOL, RULE_PRIORITY, RoutingState, TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK,
+    NODES_ROUTE_TABLE, ROUTE_PROTOCOL, RULE_PRIORITY, RoutingState, TUNNEL_PORT, VXLAN_LINK,
+    WIREGUARD_LINK,
 };
 use crate::underlay::Underlay;
 
@@ -49,22 +50,22 @@ pub(crate) struct NetworkPlan {
     /// The addresses of nodes that are allowed IPs of a WireGuard peer.
     encrypted_nodes: BTreeSet<IpAddr>,
     /// Nodes whose pods cannot be reached, by name.
-    pub(crate) excluded: BTreeMap<String, ExclusionReason>,
+    pub(crate) excluded_nodes: BTreeMap<String, ExclusionReason>,
 }
 
 /// Why the pods of a node cannot be reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ExclusionReason {
     /// The node's pod range is outside the pod range of the cluster.
-    Outside { range: IpNet, cluster: IpNet },
+    OutsideClusterCidr { range: IpNet, cluster: IpNet },
     /// The node's pod range overlaps the range of an older node.
-    Overlap { range: IpNet, other: String },
+    OverlappingRange { range: IpNet, other: String },
     /// The node has no internal address of this family yet.
     NoAddress,
     /// The node has the same address as the local node.
-    OwnAddress(IpAddr),
+    SameAddressAsLocalNode(IpAddr),
     /// The node has not published a valid WireGuard key yet.
-    NoKey,
+    NoWireGuardKey,
     /// The node has the WireGuard key of an older node at another address.
     DuplicateKey { other: String },
     /// The two nodes have no common transport.
@@ -78,21 +79,21 @@ pub(crate) enum ExclusionReason {
 impl fmt::Display for ExclusionReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ExclusionReason::Outside { range, cluster } => write!(
+            ExclusionReason::OutsideClusterCidr { range, cluster } => write!(
                 f,
                 "its pod range {range} is not in the cluster's, {cluster}; give all nodes the same --cluster-cidr"
             ),
-            ExclusionReason::Overlap { range, other } => write!(
+            ExclusionReason::OverlappingRange { range, other } => write!(
                 f,
                 "its pod range {range} overlaps that of node {other}, which is older; delete the Node that is not needed"
             ),
             ExclusionReason::NoAddress => f.write_str("it has no address of this family yet"),
-            ExclusionReason::NoKey => f.write_str("it has no WireGuard key yet"),
+            ExclusionReason::NoWireGuardKey => f.write_str("it has no WireGuard key yet"),
             ExclusionReason::DuplicateKey { other } => write!(
                 f,
                 "it has the WireGuard key of node {other}; delete the Node that is not needed, or remove the file wireguard.key from the copied machine"
             ),
-            ExclusionReason::OwnAddress(ip) => write!(
+            ExclusionReason::SameAddressAsLocalNode(ip) => write!(
                 f,
                 "it has this node's address {ip}; if it is an earlier name of this machine, delete the Node"
             ),
@@ -114,7 +115,7 @@ impl fmt::Display for ExclusionReason {
 
 /// The MAC address of a node on the VXLAN network. It is derived from the node's address, so that it need not be published, and a machine
 /// that replaces another is reachable at once.
-fn mac(node: IpAddr) -> Mac {
+fn vxlan_mac(node: IpAddr) -> Mac {
     // The first byte marks a unicast, locally administered address.
     match node {
         IpAddr::V4(node) => {
@@ -142,7 +143,7 @@ fn next_hop(pods: IpNet, node: Mac) -> IpAddr {
                 .0
                 .into_iter()
                 .fold(0, |n, byte| n << 8 | u128::from(byte));
-            kontiki_base::ip::nth(IpFamily::V6.link_local(), suffix)
+            kontiki_base::ip::nth_address(IpFamily::V6.link_local(), suffix)
         }
     }
 }
@@ -155,7 +156,7 @@ fn exclude_conflicts<'a>(
     excluded: &mut BTreeMap<String, ExclusionReason>,
 ) -> Vec<&'a NetworkNode> {
     let mut by_age: Vec<&NetworkNode> = nodes.iter().collect();
-    by_age.sort_by_key(|node| (&node.created, &node.name));
+    by_age.sort_by_key(|node| (&node.creation_timestamp, &node.name));
     let mut accepted: BTreeMap<IpAddr, &NetworkNode> = BTreeMap::new();
     let mut key_owners: BTreeMap<WireGuardPublicKey, &NetworkNode> = BTreeMap::new();
     for node in by_age {
@@ -163,7 +164,7 @@ fn exclude_conflicts<'a>(
         if !cluster.contains(&range) {
             excluded.insert(
                 node.name.clone(),
-                ExclusionReason::Outside { range, cluster },
+                ExclusionReason::OutsideClusterCidr { range, cluster },
             );
             continue;
         }
@@ -181,13 +182,16 @@ fn exclude_conflicts<'a>(
         match previous {
             Some((_, other)) if other.pod_cidr.broadcast() >= range.network() => {
                 let other = other.name.clone();
-                excluded.insert(node.name.clone(), ExclusionReason::Overlap { range, other });
+                excluded.insert(
+                    node.name.clone(),
+                    ExclusionReason::OverlappingRange { range, other },
+                );
             }
             _ => drop(accepted.insert(range.network(), node)),
         }
     }
     let mut accepted: Vec<&NetworkNode> = accepted.into_values().collect();
-    accepted.sort_by_key(|node| (&node.created, &node.name));
+    accepted.sort_by_key(|node| (&node.creation_timestamp, &node.name));
     accepted
 }
 
@@ -211,13 +215,13 @@ pub(crate) fn plan(
             vni: VNI,
             port: TUNNEL_PORT,
             local: local.tunnel_address,
-            mac: mac(local.tunnel_address),
+            mac: vxlan_mac(local.tunnel_address),
             mtu_bytes: local.mtu_bytes,
         }),
         routing: RoutingState::default(),
         direct_nodes: BTreeSet::new(),
         encrypted_nodes: BTreeSet::new(),
-        excluded,
+        excluded_nodes: excluded,
     };
     network_plan
         .routing
@@ -226,7 +230,7 @@ pub(crate) fn plan(
         network_plan.routing.rules.push(RoutingRule {
             priority: RULE_PRIORITY,
             source: local.pod_cidr,
-            table: NODES_TABLE,
+            table: NODES_ROUTE_TABLE,
         });
     }
     // A newer Node with the address of an older one has replaced it, so WireGuard has to assign that address to the newer one.
@@ -235,8 +239,10 @@ pub(crate) fn plan(
         .rev()
         .filter(|other| other.name != local.name)
     {
-        if let Err(reason) = network_plan.connect(local, node_ip, other) {
-            network_plan.excluded.insert(other.name.clone(), reason);
+        if let Err(reason) = network_plan.add_routes_to_node(local, node_ip, other) {
+            network_plan
+                .excluded_nodes
+                .insert(other.name.clone(), reason);
         }
     }
     if local.mode == NetworkMode::WireGuard {
@@ -252,13 +258,13 @@ pub(crate) fn unreachable_route(cluster_cidr: IpNet) -> Route {
     Route {
         destination: cluster_cidr,
         kind: RouteKind::Unreachable,
-        protocol: PROTOCOL,
+        protocol: ROUTE_PROTOCOL,
         ..Route::default()
     }
 }
 
 impl NetworkPlan {
-    fn connect(
+    fn add_routes_to_node(
         &mut self,
         local: &LocalNode<'_>,
         node_ip: IpAddr,
@@ -267,7 +273,7 @@ impl NetworkPlan {
         let address = other.address.ok_or(ExclusionReason::NoAddress)?;
         let tunnel_address = other.tunnel_address.ok_or(ExclusionReason::NoAddress)?;
         if address == node_ip {
-            return Err(ExclusionReason::OwnAddress(address));
+            return Err(ExclusionReason::SameAddressAsLocalNode(address));
         }
         let mode = other.mode.unwrap_or(local.mode);
         let transport = local
@@ -283,7 +289,7 @@ impl NetworkPlan {
         let to_pods = Route {
             destination: other.pod_cidr,
             mtu_bytes: other.mtu_bytes.filter(|mtu| *mtu < local.mtu_bytes),
-            protocol: PROTOCOL,
+            protocol: ROUTE_PROTOCOL,
             ..Route::default()
         };
         match transport {
@@ -297,20 +303,20 @@ impl NetworkPlan {
                     self.direct_nodes.insert(address);
                 }
             }
-            Transport::Vxlan => self.encapsulate(&to_pods, address, tunnel_address, is_master),
+            Transport::Vxlan => self.add_vxlan_peer(&to_pods, address, tunnel_address, is_master),
             Transport::WireGuard => {
-                let key = other.wireguard_key.ok_or(ExclusionReason::NoKey)?;
+                let key = other.wireguard_key.ok_or(ExclusionReason::NoWireGuardKey)?;
                 let endpoint = SocketAddr::new(tunnel_address, TUNNEL_PORT);
                 // An allowed IP in the pod range would let the peer use the address of another node's pod.
                 let node = Some(address).filter(|ip| !local.cluster_cidr.contains(ip));
-                self.encrypt(&to_pods, key, endpoint, node, is_master);
+                self.add_wireguard_peer(&to_pods, key, endpoint, node, is_master);
             }
         }
         Ok(())
     }
 
     /// Adds a WireGuard peer with the routes to its pods and to its address `node`.
-    fn encrypt(
+    fn add_wireguard_peer(
         &mut self,
         to_pods: &Route,
         key: WireGuardPublicKey,
@@ -333,7 +339,7 @@ impl NetworkPlan {
         if let Some(destination) = node.filter(|_| !is_master) {
             self.routing.add_route(Route {
                 destination,
-                table: NODES_TABLE,
+                table: NODES_ROUTE_TABLE,
                 ..to_pods.clone()
             });
         }
@@ -352,23 +358,23 @@ impl NetworkPlan {
             return;
         };
         let route = Route {
-            table: NODES_TABLE,
+            table: NODES_ROUTE_TABLE,
             ..unreachable_route(address.into())
         };
         self.routing
             .routes
-            .entry((NODES_TABLE, route.destination))
+            .entry((NODES_ROUTE_TABLE, route.destination))
             .or_insert(route);
     }
 
-    fn encapsulate(
+    fn add_vxlan_peer(
         &mut self,
         to_pods: &Route,
         node: IpAddr,
         tunnel_address: IpAddr,
         is_master: bool,
     ) {
-        let mac = mac(tunnel_address);
+        let mac = vxlan_mac(tunnel_address);
         let gateway = next_hop(to_pods.destination, mac);
         self.routing.neighbours.insert(gateway, mac);
         self.routing.fdb.insert(mac, tunnel_address);
@@ -382,7 +388,7 @@ impl NetworkPlan {
             // Packets from pods to the node itself are encapsulated too, because the network may drop packets from pod addresses.
             self.routing.add_route(Route {
                 destination: node.into(),
-                table: NODES_TABLE,
+                table: NODES_ROUTE_TABLE,
                 ..to_pods.clone()
             });
         }

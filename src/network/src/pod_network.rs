@@ -7,20 +7,22 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
-use kontiki_base::{Backoff, DualStack, HasIpFamily, IpFamily, SystemClock, Tasks, chain};
+use kontiki_base::{Backoff, DualStack, HasIpFamily, IpFamily, SystemClock, Tasks, error_chain};
 use kontiki_host::{HostNetwork, WireGuard, WireGuardPrivateKey, WireGuardPublicKey, nft};
 use kontiki_reconcile::events::ObjectRef;
 use kontiki_reconcile::{Api, Client, Event, EventRecorder, Informer, PatchKind, Selection};
 use tokio::sync::{Notify, watch};
 
 use crate::cni::{self, CniConfig};
-use crate::config::{NetworkConfig, NetworkFamily};
+use crate::config::{FamilyAddresses, NetworkConfig};
 use crate::error::NetworkError;
 use crate::links::Tunnel;
 use crate::node_view::{MasterEndpoints, NetworkNode, NodeView};
 use crate::plan::{self, ExclusionReason, LocalNode, NetworkPlan};
-use crate::preflight::{check_range, find_underlays, load_private_key};
-use crate::routing_state::{self, PROTOCOL, RoutingState, TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK};
+use crate::preflight::{check_no_foreign_routes, find_underlays, load_private_key};
+use crate::routing_state::{
+    self, ROUTE_PROTOCOL, RoutingState, TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK,
+};
 use crate::underlay::Underlay;
 use crate::{links, masquerade, wireguard_key};
 
@@ -60,8 +62,8 @@ impl PodNetwork {
         for family in config.families {
             let routes = host.links.routes(family.family()).await?;
             // With existing routes of Kontiki the node may have running pods, so a later conflict is no reason to refuse the start.
-            if !routes.iter().any(|r| r.protocol == PROTOCOL) {
-                check_range(family.cluster_cidr, &config.bridge, &routes)?;
+            if !routes.iter().any(|r| r.protocol == ROUTE_PROTOCOL) {
+                check_no_foreign_routes(family.cluster_cidr, &config.bridge, &routes)?;
             }
         }
         let private_key = load_private_key(&config, host).await?;
@@ -101,7 +103,7 @@ impl PodNetwork {
                 changed: changed.clone(),
                 status: status.clone(),
                 nft_commands: BTreeMap::new(),
-                excluded: BTreeMap::new(),
+                excluded_nodes: BTreeMap::new(),
             };
             let token = token.clone();
             async move {
@@ -142,14 +144,14 @@ struct Reconciler {
     /// The commands of the last update of each nftables table.
     nft_commands: BTreeMap<IpFamily, String>,
     /// The nodes whose pods the last plan could not reach, to log only changes.
-    excluded: ExcludedNodes,
+    excluded_nodes: ExcludedNodes,
 }
 
 impl Reconciler {
     async fn run(mut self) {
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
-        while let Err(e) = self.reject_unknown_pods().await {
-            self.set_status(NetworkStatus::NotReady(chain(&e)));
+        while let Err(e) = self.add_unreachable_routes().await {
+            self.set_status(NetworkStatus::NotReady(error_chain(&e)));
             tokio::time::sleep(backoff.next_delay()).await;
         }
         // With an incomplete list, routes to the missing nodes would be removed.
@@ -166,7 +168,7 @@ impl Reconciler {
                     }
                 }
                 Err(e) => {
-                    self.set_status(NetworkStatus::NotReady(chain(&e)));
+                    self.set_status(NetworkStatus::NotReady(error_chain(&e)));
                     backoff.next_delay()
                 }
             };
@@ -196,11 +198,11 @@ impl Reconciler {
     }
 
     /// Rejects packets to unknown pod addresses, before there is a list of nodes.
-    async fn reject_unknown_pods(&self) -> Result<(), NetworkError> {
+    async fn add_unreachable_routes(&self) -> Result<(), NetworkError> {
         let links = &self.host.links;
         for family in self.config.families {
             let routes = links.routes(family.family()).await?;
-            check_range(family.cluster_cidr, &self.config.bridge, &routes)?;
+            check_no_foreign_routes(family.cluster_cidr, &self.config.bridge, &routes)?;
             links
                 .ensure_route(&plan::unreachable_route(family.cluster_cidr))
                 .await?;
@@ -225,7 +227,7 @@ impl Reconciler {
             families.secondary().and_then(|f| node.pod_range(f)),
         );
         let (mut underlays, mtu_bytes) = find_underlays(&config, &*self.host.links).await?;
-        underlays.retain(|u| pod_cidr.has(u.address.family()));
+        underlays.retain(|u| pod_cidr.has_family(u.address.family()));
         let mut plans = Vec::new();
         for ((family, range), underlay) in config.families.into_iter().zip(pod_cidr).zip(&underlays)
         {
@@ -260,9 +262,10 @@ impl Reconciler {
         }
         for (family, range, plan) in plans {
             let commands = masquerade::commands(&family, &config.bridge, range, &plan.direct_nodes);
-            self.masquerade(family.family(), commands).await?;
+            self.ensure_masquerade_table(family.family(), commands)
+                .await?;
             routing.extend(plan.routing);
-            let nodes = plan.excluded.into_iter();
+            let nodes = plan.excluded_nodes.into_iter();
             excluded.extend(nodes.map(|(node, reason)| ((node, family.family()), reason)));
         }
         let connected = routing_state::reconcile(&self.host, families, &routing).await;
@@ -276,7 +279,7 @@ impl Reconciler {
         self.set_status(NetworkStatus::Ready(pod_cidr));
         self.log_excluded(excluded);
         if let Err(e) = &connected {
-            tracing::warn!(error = chain(e), "not all nodes can be reached");
+            tracing::warn!(error = error_chain(e), "not all nodes can be reached");
         }
         let annotated = self.annotate_node(&node, mtu_bytes, public_key).await;
         Ok(connected.is_ok() && annotated)
@@ -285,14 +288,14 @@ impl Reconciler {
     /// Computes the plan of a family, without changes.
     async fn plan(
         &self,
-        family: NetworkFamily,
+        family: FamilyAddresses,
         pod_cidr: IpNet,
         underlay: &Underlay,
         mtu_bytes: u32,
     ) -> Result<NetworkPlan, NetworkError> {
         let config = &self.config;
         let routes = self.host.links.routes(family.family()).await?;
-        check_range(family.cluster_cidr, &config.bridge, &routes)?;
+        check_no_foreign_routes(family.cluster_cidr, &config.bridge, &routes)?;
         let tunnel_address = config.families.primary().node_ip;
         let (nodes, masters) = (self.nodes.list(), self.masters.list());
         let nodes = nodes
@@ -312,7 +315,11 @@ impl Reconciler {
         plan::plan(&local, &nodes).map_err(|e| NetworkError::Refused(e.to_string()))
     }
 
-    async fn masquerade(&mut self, family: IpFamily, commands: String) -> Result<(), NetworkError> {
+    async fn ensure_masquerade_table(
+        &mut self,
+        family: IpFamily,
+        commands: String,
+    ) -> Result<(), NetworkError> {
         let (nft, name) = (&self.host.nft, nft::family_name(family));
         let is_current = self.nft_commands.get(&family) == Some(&commands)
             && nft
@@ -328,12 +335,15 @@ impl Reconciler {
     fn log_excluded(&mut self, excluded: ExcludedNodes) {
         for (key @ (node, family), reason) in &excluded {
             // New nodes have neither address nor key for a moment.
-            let is_new_node = matches!(reason, ExclusionReason::NoAddress | ExclusionReason::NoKey);
-            if self.excluded.get(key) != Some(reason) && !is_new_node {
+            let is_new_node = matches!(
+                reason,
+                ExclusionReason::NoAddress | ExclusionReason::NoWireGuardKey
+            );
+            if self.excluded_nodes.get(key) != Some(reason) && !is_new_node {
                 tracing::warn!(node, %family, %reason, "the pods of a node cannot be reached");
             }
         }
-        self.excluded = excluded;
+        self.excluded_nodes = excluded;
     }
 
     /// Publishes mode, MTU and public key of this node as annotations. Returns false on failure.
@@ -353,7 +363,7 @@ impl Reconciler {
             .await;
         match &response {
             Ok(response) => self.nodes.observe_write(response),
-            Err(e) => tracing::warn!(error = chain(e), "the Node cannot be annotated"),
+            Err(e) => tracing::warn!(error = error_chain(e), "the Node cannot be annotated"),
         }
         response.is_ok()
     }
@@ -370,7 +380,7 @@ pub async fn cleanup(config: &NetworkConfig, host: &HostNetwork) -> Result<(), N
     for family in config.families.families() {
         let nothing = RoutingState::default();
         entries = entries.and(routing_state::reconcile(host, family.into(), &nothing).await);
-        let table = nft::table(family, masquerade::TABLE);
+        let table = nft::qualified_table_name(family, masquerade::TABLE);
         tables = tables.and(host.nft.delete_tables(&[&table]).await);
     }
     let vxlan = host.links.remove_link(VXLAN_LINK).await;

@@ -7,7 +7,7 @@ use kontiki_host::{HostNetwork, Links, Route, RouteKind, WireGuardPrivateKey};
 use crate::config::NetworkConfig;
 use crate::error::NetworkError;
 use crate::mode::NetworkMode;
-use crate::routing_state::{PROTOCOL, VXLAN_LINK, WIREGUARD_LINK};
+use crate::routing_state::{ROUTE_PROTOCOL, VXLAN_LINK, WIREGUARD_LINK};
 use crate::underlay::Underlay;
 use crate::wireguard_key;
 
@@ -32,29 +32,30 @@ pub(crate) async fn find_underlays(
     config: &NetworkConfig,
     links: &dyn Links,
 ) -> Result<(Vec<Underlay>, u32), NetworkError> {
-    let tunnel = config.families.primary().family();
+    let tunnel_family = config.families.primary().family();
     let (mut underlays, mut mtu_bytes) = (Vec::new(), u32::MAX);
     for family in config.families {
         let underlay = Underlay::find(links, family.node_ip).await?;
-        mtu_bytes = mtu_bytes.min(underlay.pod_mtu_bytes(config.mode, tunnel, config.mtu_bytes)?);
+        mtu_bytes =
+            mtu_bytes.min(underlay.pod_mtu_bytes(config.mode, tunnel_family, config.mtu_bytes)?);
         underlays.push(underlay);
     }
     for underlay in &underlays {
         // The link of one family can be too small for the minimum of the other.
-        underlay.pod_mtu_bytes(config.mode, tunnel, Some(mtu_bytes))?;
+        underlay.pod_mtu_bytes(config.mode, tunnel_family, Some(mtu_bytes))?;
     }
     Ok((underlays, mtu_bytes))
 }
 
 /// Checks that no other program has routes in the pod range.
-pub(crate) fn check_range(
+pub(crate) fn check_no_foreign_routes(
     cluster: IpNet,
     bridge: &str,
     routes: &[Route],
 ) -> Result<(), NetworkError> {
     let foreign = routes.iter().find(|r| {
         r.kind == RouteKind::Unicast
-            && r.protocol != PROTOCOL
+            && r.protocol != ROUTE_PROTOCOL
             && cluster.contains(&r.destination)
             && ![bridge, VXLAN_LINK, WIREGUARD_LINK].contains(&&*r.link)
     });

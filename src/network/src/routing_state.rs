@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use kontiki_base::{DualStack, IpFamily, chain};
+use kontiki_base::{DualStack, IpFamily, error_chain};
 use kontiki_host::{
     HostNetwork, LinkError, Mac, Route, RoutingRule, WireGuardPeer, WireGuardPublicKey,
 };
@@ -17,9 +17,9 @@ pub const WIREGUARD_LINK: &str = "kontiki-wg";
 /// The UDP port of VXLAN or WireGuard; a node never has both. Other pod networks, VPNs, Docker and hypervisors use the usual ports.
 pub const TUNNEL_PORT: u16 = 8473;
 /// The protocol number of Kontiki's routes, which `ip route` shows as `proto`.
-pub(crate) const PROTOCOL: u8 = 107;
+pub(crate) const ROUTE_PROTOCOL: u8 = 107;
 /// The routing table for packets from pods to the addresses of nodes.
-pub(crate) const NODES_TABLE: u32 = 10_244;
+pub(crate) const NODES_ROUTE_TABLE: u32 = 10_244;
 /// The priority of the routing rule: before the main table, and after the rules of other programs.
 pub(crate) const RULE_PRIORITY: u32 = 10_244;
 
@@ -53,7 +53,7 @@ pub(crate) enum RoutingChange {
 }
 
 /// The desired entries that do not exist, or have another value.
-fn missing<K: Ord + Copy, V: PartialEq + Clone>(
+fn missing_or_changed<K: Ord + Copy, V: PartialEq + Clone>(
     desired: &BTreeMap<K, V>,
     current: &BTreeMap<K, V>,
 ) -> Vec<(K, V)> {
@@ -62,7 +62,7 @@ fn missing<K: Ord + Copy, V: PartialEq + Clone>(
 }
 
 /// The keys of the current entries that are not desired.
-fn left_over<K: Ord + Copy, V>(current: &BTreeMap<K, V>, desired: &BTreeMap<K, V>) -> Vec<K> {
+fn stale_keys<K: Ord + Copy, V>(current: &BTreeMap<K, V>, desired: &BTreeMap<K, V>) -> Vec<K> {
     let old = current.keys().filter(|k| !desired.contains_key(k));
     old.copied().collect()
 }
@@ -91,7 +91,7 @@ impl RoutingState {
         families: DualStack<IpFamily>,
     ) -> Result<RoutingState, LinkError> {
         let mut state = RoutingState {
-            fdb: host.vxlans.forwarding(VXLAN_LINK).await?,
+            fdb: host.vxlans.fdb_entries(VXLAN_LINK).await?,
             peers: host.wireguards.peers(WIREGUARD_LINK).await?,
             ..RoutingState::default()
         };
@@ -100,12 +100,14 @@ impl RoutingState {
                 .neighbours
                 .extend(host.vxlans.neighbours(VXLAN_LINK, family).await?);
             for r in host.links.routes(family).await? {
-                if r.protocol == PROTOCOL {
+                if r.protocol == ROUTE_PROTOCOL {
                     state.add_route(r);
                 }
             }
             let rules = host.links.rules(family).await?.into_iter();
-            state.rules.extend(rules.filter(|r| r.table == NODES_TABLE));
+            state
+                .rules
+                .extend(rules.filter(|r| r.table == NODES_ROUTE_TABLE));
         }
         Ok(state)
     }
@@ -113,36 +115,36 @@ impl RoutingState {
     /// The changes to the desired state. Neighbours, FDB entries and peers are added before the routes that use them, and removed after them.
     pub(crate) fn changes_to(&self, desired: &RoutingState) -> Vec<RoutingChange> {
         let mut changes = Vec::new();
-        let forward = missing(&desired.fdb, &self.fdb);
+        let forward = missing_or_changed(&desired.fdb, &self.fdb);
         changes.extend(
             forward
                 .into_iter()
                 .map(|(mac, to)| RoutingChange::SetFdbEntry(mac, to)),
         );
-        let neighbours = missing(&desired.neighbours, &self.neighbours);
+        let neighbours = missing_or_changed(&desired.neighbours, &self.neighbours);
         changes.extend(
             neighbours
                 .into_iter()
                 .map(|(ip, mac)| RoutingChange::AddNeighbour(ip, mac)),
         );
-        let peers = missing(&desired.peers, &self.peers).into_iter();
+        let peers = missing_or_changed(&desired.peers, &self.peers).into_iter();
         changes.extend(peers.map(|(key, peer)| RoutingChange::SetPeer(key, peer)));
-        let routes = missing(&desired.routes, &self.routes);
+        let routes = missing_or_changed(&desired.routes, &self.routes);
         changes.extend(routes.into_iter().map(|(_, r)| RoutingChange::SetRoute(r)));
         let new = desired.rules.iter().filter(|r| !self.rules.contains(r));
         changes.extend(new.map(|r| RoutingChange::AddRule(*r)));
         let old = self.rules.iter().filter(|r| !desired.rules.contains(r));
         changes.extend(old.map(|r| RoutingChange::RemoveRule(*r)));
-        let old = left_over(&self.routes, &desired.routes);
+        let old = stale_keys(&self.routes, &desired.routes);
         changes.extend(
             old.iter()
                 .map(|k| RoutingChange::RemoveRoute(self.routes[k].clone())),
         );
-        let old = left_over(&self.neighbours, &desired.neighbours);
+        let old = stale_keys(&self.neighbours, &desired.neighbours);
         changes.extend(old.into_iter().map(RoutingChange::RemoveNeighbour));
-        let old = left_over(&self.fdb, &desired.fdb);
+        let old = stale_keys(&self.fdb, &desired.fdb);
         changes.extend(old.into_iter().map(RoutingChange::RemoveFdbEntry));
-        let old = left_over(&self.peers, &desired.peers);
+        let old = stale_keys(&self.peers, &desired.peers);
         changes.extend(old.into_iter().map(RoutingChange::RemovePeer));
         changes
     }
@@ -151,9 +153,7 @@ impl RoutingState {
 async fn apply(host: &HostNetwork, change: &RoutingChange) -> Result<(), LinkError> {
     let (links, vxlans) = (&host.links, &host.vxlans);
     match change {
-        RoutingChange::SetFdbEntry(mac, to) => {
-            vxlans.ensure_forwarding(VXLAN_LINK, *mac, *to).await
-        }
+        RoutingChange::SetFdbEntry(mac, to) => vxlans.ensure_fdb_entry(VXLAN_LINK, *mac, *to).await,
         RoutingChange::AddNeighbour(ip, mac) => {
             vxlans.ensure_neighbour(VXLAN_LINK, *ip, *mac).await
         }
@@ -162,7 +162,7 @@ async fn apply(host: &HostNetwork, change: &RoutingChange) -> Result<(), LinkErr
         RoutingChange::RemoveRule(r) => links.remove_rule(r).await,
         RoutingChange::RemoveRoute(r) => links.remove_route(r).await,
         RoutingChange::RemoveNeighbour(ip) => vxlans.remove_neighbour(VXLAN_LINK, *ip).await,
-        RoutingChange::RemoveFdbEntry(mac) => vxlans.remove_forwarding(VXLAN_LINK, *mac).await,
+        RoutingChange::RemoveFdbEntry(mac) => vxlans.remove_fdb_entry(VXLAN_LINK, *mac).await,
         RoutingChange::SetPeer(key, peer) => {
             host.wireguards
                 .ensure_peer(WIREGUARD_LINK, *key, peer)
@@ -189,7 +189,7 @@ pub(crate) async fn reconcile(
         if let Err(e) = apply(host, change).await {
             tracing::debug!(
                 ?change,
-                error = chain(&e),
+                error = error_chain(&e),
                 "the route to a node cannot be changed"
             );
             result = result.and(Err(e));
@@ -201,7 +201,7 @@ pub(crate) async fn reconcile(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::tests::{cluster, routing, wireguard_routing};
+    use crate::plan::tests::{cluster_nodes, first_node_routing, wireguard_routing};
 
     /// Whether the route has its neighbour and FDB entry.
     fn is_complete(state: &RoutingState, route: &Route) -> bool {
@@ -231,11 +231,11 @@ mod tests {
     fn routes_are_complete_after_each_change() {
         let states = [
             RoutingState::default(),
-            routing(&cluster(4)),
-            routing(&cluster(2)),
+            first_node_routing(&cluster_nodes(4)),
+            first_node_routing(&cluster_nodes(2)),
             wireguard_routing(3),
-            routing(&{
-                let mut moved = cluster(4);
+            first_node_routing(&{
+                let mut moved = cluster_nodes(4);
                 moved[2].address = Some([203, 0, 113, 77].into());
                 moved[2].tunnel_address = moved[2].address;
                 moved

@@ -11,8 +11,8 @@ use crate::error::NetworkError;
 use crate::mode::NetworkMode;
 
 /// The bytes that a mode adds to each packet.
-fn overhead_bytes(mode: NetworkMode, tunnel: IpFamily) -> u32 {
-    let ip_and_udp = match tunnel {
+fn overhead_bytes(mode: NetworkMode, tunnel_family: IpFamily) -> u32 {
+    let ip_and_udp = match tunnel_family {
         IpFamily::V4 => 28,
         IpFamily::V6 => 48,
     };
@@ -73,17 +73,19 @@ impl Underlay {
         self.link != LOOPBACK && self.address.contains(&node_ip)
     }
 
-    /// The MTU for pods: the requested one, or the largest that the link allows. `tunnel` is the family of tunnel packets.
+    /// The MTU for pods: the requested one, or the largest that the link allows. `tunnel_family` is the family of tunnel packets.
     ///
     /// # Errors
     /// The requested MTU is out of range.
     pub(crate) fn pod_mtu_bytes(
         &self,
         mode: NetworkMode,
-        tunnel: IpFamily,
+        tunnel_family: IpFamily,
         requested: Option<u32>,
     ) -> Result<u32, NetworkError> {
-        let mtu_max = self.mtu_bytes.saturating_sub(overhead_bytes(mode, tunnel));
+        let mtu_max = self
+            .mtu_bytes
+            .saturating_sub(overhead_bytes(mode, tunnel_family));
         let mtu = requested.unwrap_or(mtu_max);
         let mtu_min = mtu_bytes_min(self.address.family());
         if (mtu_min..=mtu_max).contains(&mtu) {

@@ -16,7 +16,7 @@ pub struct NetworkPolicyConfig {
     /// Whether the kernel logs dropped packets.
     pub log_dropped: bool,
     /// How long pods are still watched after the last policy was deleted.
-    pub linger: Duration,
+    pub watch_idle_timeout: Duration,
 }
 
 impl NetworkPolicyConfig {
@@ -27,7 +27,7 @@ impl NetworkPolicyConfig {
             families: IpFamily::V4.into(),
             bridge: "kontiki0".into(),
             log_dropped: false,
-            linger: Duration::from_mins(5),
+            watch_idle_timeout: Duration::from_mins(5),
         }
     }
 }

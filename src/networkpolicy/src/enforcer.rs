@@ -7,14 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
-use kontiki_base::{Backoff, IpFamily, Tasks, chain};
+use kontiki_base::{Backoff, IpFamily, Tasks, error_chain};
 use kontiki_host::{Nft, NftError, nft};
 use kontiki_reconcile::{Api, Event, Informer, Selection};
 use tokio::time::Instant;
 
 use crate::config::NetworkPolicyConfig;
-use crate::plan::{HOOK_CHAIN, NAME, ObjectName, PolicyPlan, TableOptions, unused_family_commands};
-use crate::progress::{Activity, ChangedObject, Progress};
+use crate::enforcer_progress::{ChangedObject, EnforcerPhase, EnforcerProgress};
+use crate::plan::{
+    HOOK_CHAIN, ObjectName, PolicyPlan, TABLE_NAME, TableOptions, unused_family_commands,
+};
 use crate::views::{NamespaceView, NodeView, PodView, PolicyView};
 
 /// How often to check that no other program has removed the table.
@@ -29,7 +31,7 @@ pub(crate) struct Enforcer {
     pub(crate) nft: Arc<dyn Nft>,
     pub(crate) tasks: Tasks,
     pub(crate) policies: Informer<PolicyView>,
-    pub(crate) shared: Arc<Progress>,
+    pub(crate) progress: Arc<EnforcerProgress>,
 }
 
 /// The informers for the objects that the plan needs besides policies. They run only while there are policies.
@@ -56,29 +58,31 @@ struct Enforcement<'a> {
     objects: WatchedObjects,
     /// For each address family, the plan: the content of its nftables table, computed from the objects.
     plans: Vec<(PolicyPlan, TableOptions)>,
-    table: TableState,
+    table_state: TableState,
 }
 
 impl Enforcer {
     pub(crate) async fn run(self) {
-        self.shared.activity.send_replace(Activity::Starting);
+        self.progress.phase.send_replace(EnforcerPhase::Starting);
         self.policies.wait_for_sync().await;
         loop {
             if self.policies.is_empty() {
                 self.remove_table().await;
-                self.shared.activity.send_replace(Activity::Idle);
+                self.progress.phase.send_replace(EnforcerPhase::Idle);
                 loop {
-                    let (_, change_number) = self.shared.changes.take();
+                    let (_, change_number) = self.progress.changes.take();
                     if !self.policies.is_empty() {
                         break;
                     }
-                    self.shared.programmed.send_replace(change_number);
-                    self.shared.changes.changed().await;
+                    self.progress
+                        .last_programmed_change
+                        .send_replace(change_number);
+                    self.progress.changes.changed().await;
                 }
-                self.shared.activity.send_replace(Activity::Starting);
+                self.progress.phase.send_replace(EnforcerPhase::Starting);
             }
             let watches = self.tasks.child();
-            let objects = self.watch(&watches).await;
+            let objects = self.start_informers(&watches).await;
             let options = TableOptions {
                 pod_range: None,
                 bridge: self.config.bridge.clone(),
@@ -94,11 +98,11 @@ impl Enforcer {
                 enforcer: &self,
                 objects,
                 plans: self.config.families.into_iter().map(plan_of).collect(),
-                table: TableState::Unknown,
+                table_state: TableState::Unknown,
             };
             enforcement.run().await;
             watches.stop().await;
-            self.shared.assigned.lock().clear();
+            self.progress.assigned_addresses.lock().clear();
         }
     }
 
@@ -106,7 +110,7 @@ impl Enforcer {
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
         while let Err(e) = cleanup(&*self.nft).await {
             tracing::warn!(
-                error = chain(&e),
+                error = error_chain(&e),
                 "deleted network policies are still enforced"
             );
             tokio::time::sleep(backoff.next_delay()).await;
@@ -114,25 +118,25 @@ impl Enforcer {
     }
 
     /// Watches pods, Namespaces and Nodes, and waits for the caches to sync.
-    async fn watch(&self, tasks: &Tasks) -> WatchedObjects {
-        let (pods, shared) = (Informer::<PodView>::default(), self.shared.clone());
+    async fn start_informers(&self, tasks: &Tasks) -> WatchedObjects {
+        let (pods, progress) = (Informer::<PodView>::default(), self.progress.clone());
         pods.add_event_handler(move |e| {
             if !matches!(e, Event::Updated { old, new } if old.is_equivalent(new)) {
                 let metadata = &e.object().metadata;
                 let name = ObjectName::new(&metadata.namespace, &metadata.name);
-                shared.changes.add(ChangedObject::Pod(name));
+                progress.changes.add(ChangedObject::Pod(name));
             }
         });
-        let (namespaces, shared) = (Informer::<NamespaceView>::default(), self.shared.clone());
+        let (namespaces, progress) = (Informer::<NamespaceView>::default(), self.progress.clone());
         namespaces.add_event_handler(move |e| {
             let name = e.object().metadata.name.clone();
-            shared.changes.add(ChangedObject::Namespace(name));
+            progress.changes.add(ChangedObject::Namespace(name));
         });
-        let (nodes, shared) = (Informer::<NodeView>::default(), self.shared.clone());
+        let (nodes, progress) = (Informer::<NodeView>::default(), self.progress.clone());
         nodes.add_event_handler(move |e| {
             if !matches!(e, Event::Updated { old, new } if old.is_equivalent(new)) {
                 let name = e.object().metadata.name.clone();
-                shared.changes.add(ChangedObject::Node(name));
+                progress.changes.add(ChangedObject::Node(name));
             }
         });
         let all = Selection::default;
@@ -153,7 +157,7 @@ impl Enforcer {
 impl Enforcement<'_> {
     /// Runs until there have been no policies for a while.
     async fn run(mut self) {
-        let (enforcer, shared) = (self.enforcer, &self.enforcer.shared);
+        let (enforcer, progress) = (self.enforcer, &self.enforcer.progress);
         let mut last_policy = Instant::now();
         let mut last_check = Instant::now();
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
@@ -167,14 +171,14 @@ impl Enforcement<'_> {
         }
         loop {
             let started = Instant::now();
-            let (changes, change_number) = shared.changes.take();
+            let (changes, change_number) = progress.changes.take();
             for change in &changes {
                 self.apply(change);
             }
             if let Err(e) = self.program().await {
-                self.table = TableState::Unknown;
+                self.table_state = TableState::Unknown;
                 tracing::error!(
-                    error = chain(&e),
+                    error = error_chain(&e),
                     "network policies could not be programmed, programming all of them again"
                 );
                 // Later changes may remove the cause of the failure.
@@ -183,24 +187,24 @@ impl Enforcement<'_> {
             }
             backoff.reset();
             tracing::debug!(changes = changes.len(), took = ?started.elapsed(), "network policies are enforced");
-            shared.programmed.send_replace(change_number);
+            progress.last_programmed_change.send_replace(change_number);
             let pods = self.objects.pods.clone();
-            shared.activity.send_if_modified(|activity| {
-                let is_new = matches!(activity, Activity::Starting);
+            progress.phase.send_if_modified(|activity| {
+                let is_new = matches!(activity, EnforcerPhase::Starting);
                 if is_new {
-                    *activity = Activity::Enforcing(pods);
+                    *activity = EnforcerPhase::Enforcing(pods);
                 }
                 is_new
             });
             if !enforcer.policies.is_empty() {
                 last_policy = Instant::now();
-            } else if last_policy.elapsed() >= enforcer.config.linger {
+            } else if last_policy.elapsed() >= enforcer.config.watch_idle_timeout {
                 return;
             }
-            let next_check = last_check + CHECK_INTERVAL.min(enforcer.config.linger);
-            let changed = shared.changes.changed();
+            let next_check = last_check + CHECK_INTERVAL.min(enforcer.config.watch_idle_timeout);
+            let changed = progress.changes.changed();
             if tokio::time::timeout_at(next_check, changed).await.is_err() {
-                self.check().await;
+                self.check_table_exists().await;
                 last_check = Instant::now();
             }
         }
@@ -224,7 +228,7 @@ impl Enforcement<'_> {
             }
             ChangedObject::Pod(name) => {
                 let pod = objects.pods.get(&name.namespace, &name.name);
-                let assigned = self.assigned(name, pod.as_deref());
+                let assigned = self.assigned_addresses(name, pod.as_deref());
                 for (plan, _) in &mut self.plans {
                     plan.set_pod(name, pod.as_ref(), assigned.as_deref());
                 }
@@ -238,7 +242,7 @@ impl Enforcement<'_> {
                     // A recreated Node has no range for a moment.
                     if is_local_node && range.is_some() && range != options.pod_range {
                         options.pod_range = range;
-                        self.table = TableState::Unknown;
+                        self.table_state = TableState::Unknown;
                     }
                 }
             }
@@ -246,8 +250,8 @@ impl Enforcement<'_> {
     }
 
     /// The addresses of a new pod that the kubelet has passed to `admit_pod`, as long as they are not in the pod's status.
-    fn assigned(&self, name: &ObjectName, pod: Option<&PodView>) -> Option<Vec<IpAddr>> {
-        let mut by_pod = self.enforcer.shared.assigned.lock();
+    fn assigned_addresses(&self, name: &ObjectName, pod: Option<&PodView>) -> Option<Vec<IpAddr>> {
+        let mut by_pod = self.enforcer.progress.assigned_addresses.lock();
         let set = |ips: &[IpAddr]| ips.iter().copied().collect::<BTreeSet<_>>();
         let is_obsolete = |ips: &Vec<IpAddr>| pod.is_none_or(|p| set(&p.addresses) == set(ips));
         if by_pod.get(name).is_some_and(is_obsolete) {
@@ -261,16 +265,16 @@ impl Enforcement<'_> {
         let enforcer = self.enforcer;
         let nft = &enforcer.nft;
         if enforcer.policies.is_empty() {
-            if self.table != TableState::Absent {
+            if self.table_state != TableState::Absent {
                 cleanup(&**nft).await?;
-                self.table = TableState::Absent;
+                self.table_state = TableState::Absent;
             }
             return Ok(());
         }
-        if self.table != TableState::Current {
+        if self.table_state != TableState::Current {
             let plans = self.plans.iter_mut();
             let mut script: String = plans
-                .map(|(plan, options)| plan.replacement(options))
+                .map(|(plan, options)| plan.replacement_script(options))
                 .collect();
             let families = enforcer.config.families;
             if families.secondary().is_none() {
@@ -278,38 +282,51 @@ impl Enforcement<'_> {
                     &unused_family_commands(families.primary().other(), &enforcer.config.bridge);
             }
             nft.run(&script).await?;
-            self.table = TableState::Current;
+            self.table_state = TableState::Current;
             return Ok(());
         }
         for (plan, _) in &mut self.plans {
             let changes = plan.take_changes();
-            if !changes.has_only_elements() {
+            if !changes.changes_only_elements() {
                 nft.run(&changes.script()).await?;
             } else if !changes.is_empty() {
-                nft.elements(changes.family, NAME, &changes.delete, &changes.add)
-                    .await?;
+                nft.change_elements(
+                    changes.family,
+                    TABLE_NAME,
+                    &changes.deleted_elements,
+                    &changes.added_elements,
+                )
+                .await?;
             }
         }
         Ok(())
     }
 
     /// Writes the table again if another program has removed it.
-    async fn check(&mut self) {
-        if self.table != TableState::Current {
+    async fn check_table_exists(&mut self) {
+        if self.table_state != TableState::Current {
             return;
         }
         for family in self.enforcer.config.families {
             let family = nft::family_name(family);
-            match self.enforcer.nft.has_chain(family, NAME, HOOK_CHAIN).await {
+            match self
+                .enforcer
+                .nft
+                .has_chain(family, TABLE_NAME, HOOK_CHAIN)
+                .await
+            {
                 Ok(true) => {}
                 Ok(false) => {
                     tracing::warn!(
                         "another program removed the table of the network policies, writing it again"
                     );
-                    self.table = TableState::Unknown;
+                    self.table_state = TableState::Unknown;
                 }
                 Err(e) => {
-                    tracing::warn!(error = chain(&e), "the network policies cannot be checked");
+                    tracing::warn!(
+                        error = error_chain(&e),
+                        "the network policies cannot be checked"
+                    );
                 }
             }
         }
@@ -321,6 +338,6 @@ impl Enforcement<'_> {
 /// # Errors
 /// nftables failed.
 pub async fn cleanup(nft: &dyn Nft) -> Result<(), NftError> {
-    let [v4, v6] = IpFamily::ALL.map(|family| nft::table(family, NAME));
+    let [v4, v6] = IpFamily::ALL.map(|family| nft::qualified_table_name(family, TABLE_NAME));
     nft.delete_tables(&[&v4, &v6]).await
 }

@@ -15,10 +15,10 @@
 
 mod config;
 pub mod enforcer;
+mod enforcer_progress;
 mod network_policies;
 pub mod plan;
 mod policy;
-mod progress;
 mod ranges;
 pub mod views;
 

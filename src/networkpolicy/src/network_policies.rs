@@ -11,8 +11,8 @@ use kontiki_reconcile::{Api, Event, Informer, Selection};
 
 use crate::config::NetworkPolicyConfig;
 use crate::enforcer::Enforcer;
+use crate::enforcer_progress::{ChangedObject, EnforcerPhase, EnforcerProgress};
 use crate::plan::ObjectName;
-use crate::progress::{Activity, ChangedObject, Progress};
 use crate::views::{PodView, PolicyView};
 
 /// How long a new pod waits for its policies. After a timeout the kubelet retries the start of its containers.
@@ -25,7 +25,7 @@ pub struct PoliciesNotEnforced;
 
 /// A handle to the running enforcement. Clones share the same state.
 #[derive(Clone)]
-pub struct NetworkPolicies(Arc<Progress>);
+pub struct NetworkPolicies(Arc<EnforcerProgress>);
 
 impl std::fmt::Debug for NetworkPolicies {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -46,8 +46,8 @@ impl NetworkPolicies {
         nft: &Arc<dyn Nft>,
         tasks: &Tasks,
     ) -> NetworkPolicies {
-        let shared = Arc::new(Progress::default());
-        let (policies, handler_state) = (Informer::<PolicyView>::default(), shared.clone());
+        let progress = Arc::new(EnforcerProgress::default());
+        let (policies, handler_state) = (Informer::<PolicyView>::default(), progress.clone());
         policies.add_event_handler(move |e| {
             if !matches!(e, Event::Updated { old, new } if old.spec == new.spec) {
                 let metadata = &e.object().metadata;
@@ -57,7 +57,7 @@ impl NetworkPolicies {
         });
         policies.run(tasks, api, resource(), Selection::default());
         let (group, api, nft) = (tasks.clone(), api.clone(), nft.clone());
-        let enforcer_state = shared.clone();
+        let enforcer_state = progress.clone();
         tasks.spawn_restarting("network-policies", move || {
             let enforcer = Enforcer {
                 config: config.clone(),
@@ -65,7 +65,7 @@ impl NetworkPolicies {
                 nft: nft.clone(),
                 tasks: group.clone(),
                 policies: policies.clone(),
-                shared: enforcer_state.clone(),
+                progress: enforcer_state.clone(),
             };
             let token = group.token().clone();
             async move {
@@ -75,7 +75,7 @@ impl NetworkPolicies {
                 }
             }
         });
-        NetworkPolicies(shared)
+        NetworkPolicies(progress)
     }
 
     /// Waits until the policies are enforced for a local pod whose network was just set up with these addresses.
@@ -96,16 +96,16 @@ impl NetworkPolicies {
     }
 
     async fn wait_for_pod(&self, name: &ObjectName, uid: &str, addresses: &[IpAddr]) {
-        let shared = &self.0;
-        let mut activity = shared.activity.subscribe();
-        let mut programmed = shared.programmed.subscribe();
+        let progress = &self.0;
+        let mut activity = progress.phase.subscribe();
+        let mut programmed = progress.last_programmed_change.subscribe();
         loop {
             // The senders live as long as `self`, so that waiting cannot fail.
             let started = activity
-                .wait_for(|a| !matches!(a, Activity::Starting))
+                .wait_for(|a| !matches!(a, EnforcerPhase::Starting))
                 .await;
             let pods = match started.map(|a| a.clone()) {
-                Ok(Activity::Enforcing(pods)) => pods,
+                Ok(EnforcerPhase::Enforcing(pods)) => pods,
                 _ => return,
             };
             let is_current = |p: Arc<PodView>| p.metadata.uid == uid;
@@ -117,8 +117,11 @@ impl NetworkPolicies {
                     let _ = programmed.changed().await;
                 }
                 let assigned = addresses.to_vec();
-                shared.assigned.lock().insert(name.clone(), assigned);
-                let change_number = shared.changes.add(ChangedObject::Pod(name.clone()));
+                progress
+                    .assigned_addresses
+                    .lock()
+                    .insert(name.clone(), assigned);
+                let change_number = progress.changes.add(ChangedObject::Pod(name.clone()));
                 let _ = programmed.wait_for(|done| *done >= change_number).await;
             };
             tokio::select! {
@@ -130,13 +133,13 @@ impl NetworkPolicies {
     }
 
     /// Waits until the policies that were known at the time of the call are enforced.
-    pub async fn synced(&self) {
-        let mut activity = self.0.activity.subscribe();
+    pub async fn wait_until_enforced(&self) {
+        let mut activity = self.0.phase.subscribe();
         let _ = activity
-            .wait_for(|a| !matches!(a, Activity::Starting))
+            .wait_for(|a| !matches!(a, EnforcerPhase::Starting))
             .await;
-        let change_number = self.0.changes.last();
-        let mut programmed = self.0.programmed.subscribe();
+        let change_number = self.0.changes.last_sequence_number();
+        let mut programmed = self.0.last_programmed_change.subscribe();
         let _ = programmed.wait_for(|done| *done >= change_number).await;
     }
 }
@@ -149,7 +152,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::plan::NAME;
+    use crate::plan::TABLE_NAME;
 
     fn start(api: &FakeApi, nft: &Arc<FakeNft>, tasks: &Tasks) -> NetworkPolicies {
         let nft: Arc<dyn Nft> = nft.clone();
@@ -164,9 +167,9 @@ mod tests {
             Tasks::default(),
         );
         let policies = start(&api, &nft, &tasks);
-        policies.synced().await;
+        policies.wait_until_enforced().await;
         assert_eq!(policies.admit_pod("ns", "p", "u", &[]).await, Ok(()));
-        assert_eq!(nft.table("ip", NAME), None);
+        assert_eq!(nft.table("ip", TABLE_NAME), None);
         tasks.stop().await;
     }
 
@@ -188,7 +191,7 @@ mod tests {
         let policies = start(&api, &nft, &tasks);
         let ip = "10.244.0.5".parse().expect("an address");
         assert_eq!(policies.admit_pod("ns", "p", "u", &[ip]).await, Ok(()));
-        let table = nft.table("ip", NAME).expect("it is written");
+        let table = nft.table("ip", TABLE_NAME).expect("it is written");
         assert!(table.maps["ingress-pods"]["10.244.0.5"].starts_with("goto ingress-"));
         tasks.stop().await;
     }

@@ -22,7 +22,7 @@ mod table;
 use elements::ElementKey;
 pub(crate) use rules::unused_family_commands;
 use table::{ChainSpec, ClusterPods, PolicyTable};
-pub use table::{NAME, TableChanges};
+pub use table::{TABLE_NAME, TableChanges};
 
 /// The chain with the hook. If it exists, so does the table.
 pub const HOOK_CHAIN: &str = rules::HOOK_CHAIN;
@@ -49,14 +49,14 @@ impl ObjectName {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct AddressOwner {
     /// The pod's `creationTimestamp`.
-    created: String,
+    creation_timestamp: String,
     pod: Arc<ObjectName>,
 }
 
 impl AddressOwner {
     fn new(name: &Arc<ObjectName>, pod: &PodView) -> AddressOwner {
         AddressOwner {
-            created: pod.metadata.creation_timestamp.clone().unwrap_or_default(),
+            creation_timestamp: pod.metadata.creation_timestamp.clone().unwrap_or_default(),
             pod: name.clone(),
         }
     }
@@ -95,8 +95,8 @@ pub struct PolicyPlan {
     node_name: String,
     policies: BTreeMap<String, BTreeMap<String, Policy>>,
     nodes: BTreeMap<String, NodeAddresses>,
-    reported: HashMap<Arc<ObjectName>, ReportedPod>,
-    owners: HashMap<IpAddr, BTreeSet<AddressOwner>>,
+    reported_pods: HashMap<Arc<ObjectName>, ReportedPod>,
+    address_owners: HashMap<IpAddr, BTreeSet<AddressOwner>>,
     pods: ClusterPods,
     local_pods: BTreeMap<IpAddr, LocalPod>,
     /// The addresses of local pods whose chains may have changed.
@@ -130,7 +130,7 @@ impl PolicyPlan {
             if pod.metadata.namespace != name.namespace {
                 continue;
             }
-            let selects = |p: &Policy| p.pods.matches(&pod.metadata.labels);
+            let selects = |p: &Policy| p.pod_selector.matches(&pod.metadata.labels);
             let was_selected = if policy.as_ref().is_some_and(selects) {
                 !local_pod.policies.insert(name.name.clone())
             } else {
@@ -174,7 +174,7 @@ impl PolicyPlan {
         let addresses = node.and_then(|n| {
             Some(NodeAddresses {
                 addresses: n.addresses().filter(|a| a.family() == family).collect(),
-                in_pod_network: reserved_address(n.pod_range(family)?),
+                pod_network_address: reserved_address(n.pod_range(family)?),
             })
         });
         if self.nodes.get(name) == addresses.as_ref() {
@@ -197,13 +197,13 @@ impl PolicyPlan {
     ) {
         let name = Arc::new(name.clone());
         let mut changed = BTreeSet::new();
-        if let Some(old) = self.reported.remove(&name) {
+        if let Some(old) = self.reported_pods.remove(&name) {
             let owner = AddressOwner::new(&name, &old.view);
             for ip in old.addresses {
-                let owners = self.owners.entry(ip).or_default();
+                let owners = self.address_owners.entry(ip).or_default();
                 owners.remove(&owner);
                 if owners.is_empty() {
-                    self.owners.remove(&ip);
+                    self.address_owners.remove(&ip);
                 }
                 changed.insert(ip);
             }
@@ -212,16 +212,17 @@ impl PolicyPlan {
             let all = assigned.unwrap_or(&pod.addresses).iter().copied();
             let addresses: BTreeSet<IpAddr> = all.filter(|a| a.family() == self.family()).collect();
             for ip in &addresses {
-                let owners = self.owners.entry(*ip).or_default();
+                let owners = self.address_owners.entry(*ip).or_default();
                 owners.insert(AddressOwner::new(&name, pod));
             }
             changed.extend(&addresses);
             let view = pod.clone();
-            self.reported.insert(name, ReportedPod { view, addresses });
+            self.reported_pods
+                .insert(name, ReportedPod { view, addresses });
         }
         for ip in changed {
-            let newest = self.owners.get(&ip).and_then(BTreeSet::last);
-            let pod = newest.map(|owner| self.reported[&owner.pod].view.clone());
+            let newest = self.address_owners.get(&ip).and_then(BTreeSet::last);
+            let pod = newest.map(|owner| self.reported_pods[&owner.pod].view.clone());
             self.update_address(ip, pod.as_ref());
         }
     }
@@ -238,7 +239,7 @@ impl PolicyPlan {
         if let Some(pod) = local {
             let policies = self.policies.get(&pod.metadata.namespace);
             let selecting = policies.into_iter().flatten();
-            let selecting = selecting.filter(|(_, p)| p.pods.matches(&pod.metadata.labels));
+            let selecting = selecting.filter(|(_, p)| p.pod_selector.matches(&pod.metadata.labels));
             let local_pod = self.local_pods.entry(ip).or_default();
             local_pod.policies = selecting.map(|(name, _)| name.clone()).collect();
         }
@@ -247,19 +248,19 @@ impl PolicyPlan {
         }
     }
 
-    /// Returns the table changes since the last call of this method or of [`PolicyPlan::replacement`].
+    /// Returns the table changes since the last call of this method or of [`PolicyPlan::replacement_script`].
     pub fn take_changes(&mut self) -> TableChanges {
         self.update_local_pods();
         self.table.take_changes()
     }
 
     /// The script that replaces the table with this plan.
-    pub fn replacement(&mut self, options: &TableOptions) -> String {
+    pub fn replacement_script(&mut self, options: &TableOptions) -> String {
         drop(self.take_changes());
         let family = self.family();
         rules::base_table_commands(family, options)
             + &self.table.full_script()
-            + &rules::hooks(family, options)
+            + &rules::hook_commands(family, options)
     }
 
     /// Assigns the chains of changed local pods.
@@ -328,10 +329,10 @@ fn chain_spec<'a>(
             policy_rules.iter().for_each(|rule| rules.add(rule));
         }
     }
-    if names.is_empty() || rules.allow_all() {
+    if names.is_empty() || rules.allows_all() {
         return None;
     }
-    rules.add_nodes(nodes);
+    rules.add_node_tunnel_addresses(nodes);
     let comment = format!("{namespace}/{}", names.join(" "));
     Some(Arc::new(ChainSpec {
         direction,

@@ -43,13 +43,13 @@ pub(crate) struct NodeAddresses {
     /// The addresses in the Node's status.
     pub(crate) addresses: Vec<IpAddr>,
     /// The source address of the node's packets through the VXLAN link.
-    pub(crate) in_pod_network: IpAddr,
+    pub(crate) pod_network_address: IpAddr,
 }
 
 /// A policy. A direction without a rule list is not restricted; a direction with an empty list allows nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct Policy {
-    pub(crate) pods: Selector,
+    pub(crate) pod_selector: Selector,
     egress: Option<Vec<Rule>>,
     ingress: Option<Vec<Rule>>,
 }
@@ -68,7 +68,7 @@ impl Policy {
         };
         Policy {
             // An invalid selector selects all pods, so that the namespace is not left unprotected.
-            pods: selector(&spec.pod_selector).unwrap_or_default(),
+            pod_selector: selector(&spec.pod_selector).unwrap_or_default(),
             egress: has_type("Egress", !spec.egress.is_empty()).then(|| rules(&spec.egress)),
             ingress: has_type("Ingress", true).then(|| rules(&spec.ingress)),
         }
@@ -141,7 +141,7 @@ impl Ports {
 pub(crate) struct Peers {
     pub(crate) pods: BTreeSet<Arc<PodPeer>>,
     /// The addresses of the `ipBlock` peers.
-    pub(crate) blocks: Ranges,
+    pub(crate) ip_blocks: Ranges,
 }
 
 impl Peers {
@@ -149,7 +149,7 @@ impl Peers {
         let mut peers = Peers::default();
         for view in views {
             match &view.ip_block {
-                Some(b) => peers.blocks.extend(&block(family, b)),
+                Some(b) => peers.ip_blocks.extend(&ip_block_ranges(family, b)),
                 None => peers
                     .pods
                     .extend(PodPeer::new(namespace, view).map(Arc::new)),
@@ -160,16 +160,19 @@ impl Peers {
 
     fn extend(&mut self, other: &Peers) {
         self.pods.extend(other.pods.iter().cloned());
-        self.blocks.extend(&other.blocks);
+        self.ip_blocks.extend(&other.ip_blocks);
     }
 }
 
 /// The addresses of an `ipBlock`; empty if it is of the other family. An invalid `except` entry also makes it empty, because the block
 /// would otherwise allow addresses that were meant to be excluded.
-fn block(family: IpFamily, ip_block: &IpBlock) -> Ranges {
+fn ip_block_ranges(family: IpFamily, ip_block: &IpBlock) -> Ranges {
     let numbers = |text: &String| {
         let net: IpNet = family.parse(text)?;
-        Some((ip::number(net.network()), ip::number(net.broadcast())))
+        Some((
+            ip::to_integer(net.network()),
+            ip::to_integer(net.broadcast()),
+        ))
     };
     let except: Option<Ranges> = ip_block.except.iter().map(numbers).collect();
     let cidr: Ranges = numbers(&ip_block.cidr).into_iter().collect();
@@ -181,7 +184,7 @@ fn block(family: IpFamily, ip_block: &IpBlock) -> Ranges {
 #[derive(Clone, Debug)]
 enum NamespaceMatch {
     /// The namespace of the policy.
-    Own(String),
+    PolicyNamespace(String),
     Labels(Selector),
 }
 
@@ -201,7 +204,7 @@ impl PodPeer {
         let policy_namespace = view.namespace_selector.is_none().then_some(namespace);
         let namespaces = match &view.namespace_selector {
             Some(s) => NamespaceMatch::Labels(selector(s)?),
-            None => NamespaceMatch::Own(namespace.to_owned()),
+            None => NamespaceMatch::PolicyNamespace(namespace.to_owned()),
         };
         Some(PodPeer {
             key: serde_json::to_string(&(policy_namespace, selectors)).expect("labels are text"),
@@ -216,7 +219,7 @@ impl PodPeer {
     pub(crate) fn matches(&self, pod: &PodView, namespaces: &Namespaces) -> bool {
         let namespace = &pod.metadata.namespace;
         let in_namespace = match &self.namespaces {
-            NamespaceMatch::Own(name) => name == namespace,
+            NamespaceMatch::PolicyNamespace(name) => name == namespace,
             NamespaceMatch::Labels(s) => namespaces.get(namespace).is_some_and(|l| s.matches(l)),
         };
         in_namespace && self.pods.matches(&pod.metadata.labels)
@@ -227,7 +230,7 @@ impl PodPeer {
 impl fmt::Display for PodPeer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.namespaces {
-            NamespaceMatch::Own(name) => write!(f, "{name}/({})", self.pods),
+            NamespaceMatch::PolicyNamespace(name) => write!(f, "{name}/({})", self.pods),
             NamespaceMatch::Labels(s) => write!(f, "({s})/({})", self.pods),
         }
     }
@@ -271,20 +274,20 @@ impl MergedRules {
 
     /// For each node whose address is in an `ipBlock`, adds the node's address in the pod network, which is the source of its packets
     /// through the tunnel between nodes.
-    pub(crate) fn add_nodes(&mut self, nodes: &BTreeMap<String, NodeAddresses>) {
+    pub(crate) fn add_node_tunnel_addresses(&mut self, nodes: &BTreeMap<String, NodeAddresses>) {
         for peers in self.0.values_mut().flatten() {
-            let is_in_block = |address: &IpAddr| peers.blocks.contains(ip::number(*address));
+            let is_in_block = |address: &IpAddr| peers.ip_blocks.contains(ip::to_integer(*address));
             let in_blocks = nodes
                 .values()
                 .filter(|n| n.addresses.iter().any(is_in_block));
-            let in_network = in_blocks.map(|n| ip::number(n.in_pod_network));
+            let in_network = in_blocks.map(|n| ip::to_integer(n.pod_network_address));
             let numbers: Ranges = in_network.map(|n| (n, n)).collect();
-            peers.blocks.extend(&numbers);
+            peers.ip_blocks.extend(&numbers);
         }
     }
 
     /// Whether all connections are allowed.
-    pub(crate) fn allow_all(&self) -> bool {
+    pub(crate) fn allows_all(&self) -> bool {
         self.0.get(&None).is_some_and(Option::is_none)
     }
 }

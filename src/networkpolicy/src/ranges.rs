@@ -42,22 +42,29 @@ impl Ranges {
         }
     }
 
-    /// The numbers that are not in `holes`.
-    pub(crate) fn without(&self, holes: &Ranges) -> Ranges {
+    /// The numbers that are not in `excluded`.
+    pub(crate) fn without(&self, excluded: &Ranges) -> Ranges {
         let mut out = Vec::new();
-        let mut next_hole = 0;
+        let mut next_excluded = 0;
         for (mut first, last) in self.iter() {
-            while holes.0.get(next_hole).is_some_and(|hole| hole.1 < first) {
-                next_hole += 1;
+            while excluded
+                .0
+                .get(next_excluded)
+                .is_some_and(|excluded_range| excluded_range.1 < first)
+            {
+                next_excluded += 1;
             }
             // The last of these excluded ranges can also overlap the next range.
             let mut has_remainder = true;
-            for hole in holes.0[next_hole..].iter().take_while(|h| h.0 <= last) {
-                if hole.0 > first {
-                    out.push((first, hole.0 - 1));
+            for excluded_range in excluded.0[next_excluded..]
+                .iter()
+                .take_while(|h| h.0 <= last)
+            {
+                if excluded_range.0 > first {
+                    out.push((first, excluded_range.0 - 1));
                 }
-                has_remainder = hole.1 < last;
-                first = hole.1.saturating_add(1);
+                has_remainder = excluded_range.1 < last;
+                first = excluded_range.1.saturating_add(1);
             }
             if has_remainder {
                 out.push((first, last));
@@ -67,7 +74,7 @@ impl Ranges {
     }
 
     /// The ranges in the syntax of nft, as in `80, 8000-8080`.
-    pub(crate) fn text(&self, number: impl Fn(u128) -> String) -> Vec<String> {
+    pub(crate) fn to_nft_elements(&self, number: impl Fn(u128) -> String) -> Vec<String> {
         let range = |(first, last)| {
             if first == last {
                 number(first)

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{Stream, StreamExt};
-use kontiki_base::{Clock, SystemClock, Tasks, chain};
+use kontiki_base::{Clock, SystemClock, Tasks, error_chain};
 use kontiki_machine::config::{InitConfig, KeyPair};
 use kontiki_pki::Identity;
 use kontiki_pki::Subject;
@@ -58,7 +58,7 @@ use crate::console::MachineStatus;
 /// The port of the machine API.
 pub const PORT: u16 = 10240;
 /// The only group with access.
-const MASTERS: &str = "system:masters";
+const ADMIN_GROUP: &str = "system:masters";
 /// The interval of HTTP/2 keepalive pings, and their timeout. Closing the connection of a client that has vanished ends its
 /// calls, such as an upgrade.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
@@ -124,9 +124,9 @@ pub async fn serve(
         .tls_config(tls)
         .map_err(std::io::Error::other)?;
     // An IPv6 socket accepts both families. The kernel has no IPv6 sockets after `ipv6.disable=1`.
-    let listener = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port())).await {
+    let listener = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, listen_port())).await {
         Ok(listener) => listener,
-        Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port())).await?,
+        Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, listen_port())).await?,
     };
     let address = listener.local_addr()?;
     let service = MachineService {
@@ -148,7 +148,7 @@ pub async fn serve(
 }
 
 /// Tests use a free port.
-const fn port() -> u16 {
+const fn listen_port() -> u16 {
     if cfg!(test) { 0 } else { PORT }
 }
 
@@ -176,11 +176,11 @@ fn check_certificate(chain: &[CertificateDer<'_>], clock: &dyn Clock) -> Result<
             "the client certificate has expired",
         ));
     }
-    if subject.groups.iter().any(|g| g == MASTERS) {
+    if subject.groups.iter().any(|g| g == ADMIN_GROUP) {
         return Ok(());
     }
     Err(Status::permission_denied(format!(
-        "{} is not in the group {MASTERS}",
+        "{} is not in the group {ADMIN_GROUP}",
         subject.user
     )))
 }
@@ -202,7 +202,7 @@ impl MachineService {
                 "another upgrade is in progress",
             ));
         };
-        let failed = |e: UpgradeError| Status::failed_precondition(chain(&e));
+        let failed = |e: UpgradeError| Status::failed_precondition(error_chain(&e));
         let mut upgrade = None;
         while let Some(chunk) = timeout(CHUNK_TIMEOUT, chunks.next()).await.map_err(|_| {
             Status::deadline_exceeded("the rest of the new version did not arrive in time")

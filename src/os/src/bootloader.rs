@@ -17,7 +17,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::config_volumes;
 use crate::console::{self, Console};
-use crate::partitions::{self, ESP};
+use crate::partitions::{self, ESP_PARTITION_NAME};
 
 mod upgrade;
 
@@ -38,7 +38,8 @@ pub fn set_kernel_arguments(arguments: &[String]) -> io::Result<bool> {
         Some(entries) => entries.set_kernel_arguments(arguments),
         None => {
             let command_line = fs::read_to_string("/proc/cmdline")?;
-            let is_passed = |wanted: &String| command_line.split_whitespace().any(|a| a == wanted);
+            let is_passed =
+                |argument: &String| command_line.split_whitespace().any(|a| a == argument);
             if !arguments.iter().all(is_passed) {
                 tracing::warn!(
                     arguments = arguments.join(" "),
@@ -98,7 +99,8 @@ struct BootEntries {
 impl BootEntries {
     /// Mounts the ESP; `None` if the machine does not run from a disk of the node image.
     fn open() -> io::Result<Option<BootEntries>> {
-        let (Some(running_slot), Some(device)) = (running_slot(), partitions::find_by_name(ESP))
+        let (Some(running_slot), Some(device)) =
+            (running_slot(), partitions::find_by_name(ESP_PARTITION_NAME))
         else {
             return Ok(None);
         };
@@ -112,7 +114,7 @@ impl BootEntries {
         }))
     }
 
-    fn entry(&self, file: &str) -> PathBuf {
+    fn entry_path(&self, file: &str) -> PathBuf {
         self.esp.join(ENTRIES_DIR).join(file)
     }
 
@@ -124,7 +126,7 @@ impl BootEntries {
     }
 
     fn is_trial(&self) -> bool {
-        let entry = self.trial_file().and_then(|path| read(&path).ok());
+        let entry = self.trial_file().and_then(|path| read_entry(&path).ok());
         entry.is_some_and(|e| e.slot == self.running_slot)
     }
 
@@ -138,7 +140,7 @@ impl BootEntries {
             );
         }
         let entry = BootEntry::new(self.running_slot, arguments);
-        if read(&self.entry(DEFAULT_ENTRY)).is_ok_and(|old| old == entry) {
+        if read_entry(&self.entry_path(DEFAULT_ENTRY)).is_ok_and(|old| old == entry) {
             return Ok(false);
         }
         self.write(DEFAULT_ENTRY, &entry)?;
@@ -156,7 +158,7 @@ impl BootEntries {
         let Some(path) = self.trial_file() else {
             return Ok(());
         };
-        let entry = read(&path)?;
+        let entry = read_entry(&path)?;
         self.write(DEFAULT_ENTRY, &entry)?;
         fs::remove_file(path)
     }
@@ -165,7 +167,7 @@ impl BootEntries {
     fn schedule_trial(&self) -> io::Result<()> {
         let entry = BootEntry {
             slot: self.running_slot.other(),
-            ..read(&self.entry(DEFAULT_ENTRY))?
+            ..read_entry(&self.entry_path(DEFAULT_ENTRY))?
         };
         self.write(TRIAL_ENTRY, &entry)
     }
@@ -173,13 +175,14 @@ impl BootEntries {
     /// Writes an entry atomically, for the case of a power failure.
     fn write(&self, file: &str, entry: &BootEntry) -> io::Result<()> {
         let is_secret = false;
-        let written = kontiki_pki::files::write(&self.entry(file), &entry.text(file), is_secret);
+        let written =
+            kontiki_pki::files::write(&self.entry_path(file), &entry.render(file), is_secret);
         written.map_err(io::Error::other)
     }
 }
 
-fn read(path: &Path) -> io::Result<BootEntry> {
-    BootEntry::read(&fs::read_to_string(path)?).ok_or_else(|| {
+fn read_entry(path: &Path) -> io::Result<BootEntry> {
+    BootEntry::parse(&fs::read_to_string(path)?).ok_or_else(|| {
         let message = format!(
             "{} is not a boot loader entry of the node image",
             path.display()
@@ -209,7 +212,7 @@ mod tests {
     impl EspDir {
         fn new() -> EspDir {
             let disk = EspDir(tempfile::tempdir().expect("a directory"));
-            let entries = disk.booted(Slot::A);
+            let entries = disk.entries_booted_from(Slot::A);
             fs::create_dir_all(entries.esp.join(ENTRIES_DIR)).expect("made");
             entries
                 .write(DEFAULT_ENTRY, &BootEntry::new(Slot::A, &[]))
@@ -217,7 +220,7 @@ mod tests {
             disk
         }
 
-        fn booted(&self, running_slot: Slot) -> BootEntries {
+        fn entries_booted_from(&self, running_slot: Slot) -> BootEntries {
             BootEntries {
                 esp: self.0.path().into(),
                 running_slot,
@@ -226,15 +229,20 @@ mod tests {
         }
 
         /// Renames the trial entry as systemd-boot does when it boots it.
-        fn count_attempt(&self) {
-            let entries = self.booted(Slot::A);
-            fs::rename(entries.entry(TRIAL_ENTRY), entries.entry("next+0-1.conf")).expect("there");
+        fn count_boot_attempt(&self) {
+            let entries = self.entries_booted_from(Slot::A);
+            fs::rename(
+                entries.entry_path(TRIAL_ENTRY),
+                entries.entry_path("next+0-1.conf"),
+            )
+            .expect("there");
         }
 
         fn default_slot(&self) -> Slot {
             let text =
-                fs::read_to_string(self.booted(Slot::A).entry(DEFAULT_ENTRY)).expect("there");
-            BootEntry::read(&text).expect("a valid entry").slot
+                fs::read_to_string(self.entries_booted_from(Slot::A).entry_path(DEFAULT_ENTRY))
+                    .expect("there");
+            BootEntry::parse(&text).expect("a valid entry").slot
         }
     }
 
@@ -243,7 +251,7 @@ mod tests {
         let disk = EspDir::new();
         let set = |arguments: &[&str]| {
             let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
-            disk.booted(Slot::A)
+            disk.entries_booted_from(Slot::A)
                 .set_kernel_arguments(&arguments)
                 .expect("written")
         };
@@ -259,13 +267,15 @@ mod tests {
         let disk = EspDir::new();
         let arguments = ["debug".to_owned()];
         assert!(
-            disk.booted(Slot::A)
+            disk.entries_booted_from(Slot::A)
                 .set_kernel_arguments(&arguments)
                 .expect("written")
         );
-        disk.booted(Slot::A).schedule_trial().expect("written");
-        disk.count_attempt();
-        let trial = disk.booted(Slot::B);
+        disk.entries_booted_from(Slot::A)
+            .schedule_trial()
+            .expect("written");
+        disk.count_boot_attempt();
+        let trial = disk.entries_booted_from(Slot::B);
         assert!(trial.is_trial());
         assert!(!trial.set_kernel_arguments(&[]).expect("nothing is written"));
         assert_eq!(disk.default_slot(), Slot::A);
@@ -282,9 +292,11 @@ mod tests {
     #[test]
     fn a_trial_that_did_not_boot_is_discarded() {
         let disk = EspDir::new();
-        disk.booted(Slot::A).schedule_trial().expect("written");
-        disk.count_attempt();
-        let previous = disk.booted(Slot::A);
+        disk.entries_booted_from(Slot::A)
+            .schedule_trial()
+            .expect("written");
+        disk.count_boot_attempt();
+        let previous = disk.entries_booted_from(Slot::A);
         assert!(!previous.is_trial());
         assert!(!previous.set_kernel_arguments(&[]).expect("written"));
         assert!(previous.trial_file().is_none());
@@ -294,8 +306,8 @@ mod tests {
     #[test]
     fn a_damaged_trial_entry_is_discarded() {
         let disk = EspDir::new();
-        let entries = disk.booted(Slot::A);
-        fs::write(entries.entry(TRIAL_ENTRY), "").expect("written");
+        let entries = disk.entries_booted_from(Slot::A);
+        fs::write(entries.entry_path(TRIAL_ENTRY), "").expect("written");
         assert!(!entries.is_trial());
         assert!(!entries.set_kernel_arguments(&[]).expect("written"));
         assert!(entries.trial_file().is_none());

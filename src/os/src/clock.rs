@@ -18,8 +18,8 @@ const OFFSET_MIN: Duration = Duration::from_millis(50);
 /// How far the server's clock is ahead of this one, or behind it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Offset {
-    Ahead(Duration),
-    Behind(Duration),
+    ServerAhead(Duration),
+    ServerBehind(Duration),
 }
 
 /// Synchronises the clock periodically while `tasks` run, with the first server that responds.
@@ -53,7 +53,7 @@ pub async fn sync(servers: &[String]) -> bool {
     for server in servers {
         match query(server).await {
             Ok(offset) => {
-                correct(offset, server);
+                step_clock(offset, server);
                 return true;
             }
             Err(e) => tracing::debug!(server, error = %e, "a time server does not respond"),
@@ -66,11 +66,11 @@ pub async fn sync(servers: &[String]) -> bool {
     false
 }
 
-fn correct(offset: Offset, server: &str) {
+fn step_clock(offset: Offset, server: &str) {
     let (now, off) = (SystemTime::now(), format!("{offset:?}"));
     let corrected = match offset {
-        Offset::Ahead(d) if d >= OFFSET_MIN => now.checked_add(d),
-        Offset::Behind(d) if d >= OFFSET_MIN => now.checked_sub(d),
+        Offset::ServerAhead(d) if d >= OFFSET_MIN => now.checked_add(d),
+        Offset::ServerBehind(d) if d >= OFFSET_MIN => now.checked_sub(d),
         _ => return,
     };
     let since_epoch = corrected.and_then(|t| t.duration_since(UNIX_EPOCH).ok());
@@ -100,9 +100,9 @@ async fn query(server: &str) -> Result<Offset, Box<dyn std::error::Error + Send 
     let offset = response.clock_offset();
     let distance = offset.abs_as_std_duration()?;
     Ok(if offset.signum() < 0 {
-        Offset::Behind(distance)
+        Offset::ServerBehind(distance)
     } else {
-        Offset::Ahead(distance)
+        Offset::ServerAhead(distance)
     })
 }
 
@@ -120,11 +120,11 @@ mod tests {
     }
 
     /// Queries a server whose clock shows this many seconds since 1970.
-    async fn offset_of(seconds: u64, stratum: u8) -> Option<Offset> {
-        offset_at("127.0.0.1:0", seconds, stratum).await
+    async fn query_fake_server(seconds: u64, stratum: u8) -> Option<Offset> {
+        query_fake_server_at("127.0.0.1:0", seconds, stratum).await
     }
 
-    async fn offset_at(address: &str, seconds: u64, stratum: u8) -> Option<Offset> {
+    async fn query_fake_server_at(address: &str, seconds: u64, stratum: u8) -> Option<Offset> {
         let socket = UdpSocket::bind(address).await.expect("a port");
         let address = socket.local_addr().expect("bound").to_string();
         let serve = async {
@@ -145,24 +145,28 @@ mod tests {
     async fn the_offset_is_that_of_the_servers_clock() {
         let is_about = |d: Duration, seconds: u64| d.as_secs().abs_diff(seconds) < 10;
         let now = now_seconds();
-        let ahead = offset_of(now + 3600, 2).await;
-        assert!(matches!(ahead, Some(Offset::Ahead(d)) if is_about(d, 3600)));
-        let behind = offset_of(now - 3600, 2).await;
-        assert!(matches!(behind, Some(Offset::Behind(d)) if is_about(d, 3600)));
+        let ahead = query_fake_server(now + 3600, 2).await;
+        assert!(matches!(ahead, Some(Offset::ServerAhead(d)) if is_about(d, 3600)));
+        let behind = query_fake_server(now - 3600, 2).await;
+        assert!(matches!(behind, Some(Offset::ServerBehind(d)) if is_about(d, 3600)));
         // This time is in the NTP era that begins in 2036.
         let in_2050 = 2_530_000_000;
-        let ahead = offset_of(in_2050, 2).await;
-        assert!(matches!(ahead, Some(Offset::Ahead(d)) if is_about(d, in_2050 - now)));
+        let ahead = query_fake_server(in_2050, 2).await;
+        assert!(matches!(ahead, Some(Offset::ServerAhead(d)) if is_about(d, in_2050 - now)));
     }
 
     #[tokio::test]
     async fn a_server_is_reached_over_ipv6() {
-        assert!(offset_at("[::1]:0", now_seconds(), 2).await.is_some());
+        assert!(
+            query_fake_server_at("[::1]:0", now_seconds(), 2)
+                .await
+                .is_some()
+        );
     }
 
     #[tokio::test]
     async fn an_unsynchronised_server_is_refused() {
-        assert_eq!(offset_of(now_seconds(), 16).await, None);
-        assert_eq!(offset_of(now_seconds(), 0).await, None);
+        assert_eq!(query_fake_server(now_seconds(), 16).await, None);
+        assert_eq!(query_fake_server(now_seconds(), 0).await, None);
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use kontiki_base::private;
+use kontiki_base::private_dir;
 use kontiki_machine::MachineConfig;
 use kontiki_pki::files as secrets;
 
@@ -19,26 +19,26 @@ pub struct ConfigStore {
     /// The config in use.
     current: PathBuf,
     /// The config that the source provided when an administrator replaced it with `current`. Absent if `current` comes from the source.
-    overridden: PathBuf,
+    overridden_path: PathBuf,
 }
 
 impl Default for ConfigStore {
     fn default() -> ConfigStore {
-        ConfigStore::at(DIRECTORY.as_ref())
+        ConfigStore::in_dir(DIRECTORY.as_ref())
     }
 }
 
 impl ConfigStore {
-    fn at(dir: &Path) -> ConfigStore {
+    fn in_dir(dir: &Path) -> ConfigStore {
         ConfigStore {
             dir: dir.to_owned(),
             current: dir.join("current.yaml"),
-            overridden: dir.join("replaced.yaml"),
+            overridden_path: dir.join("replaced.yaml"),
         }
     }
 
     fn write(&self, path: &Path, text: &str) -> Result<(), kontiki_pki::Error> {
-        private::create_dir(&self.dir).map_err(|source| kontiki_pki::Error::Write {
+        private_dir::create_dir(&self.dir).map_err(|source| kontiki_pki::Error::Write {
             path: self.dir.display().to_string(),
             source,
         })?;
@@ -51,23 +51,26 @@ impl ConfigStore {
     ///
     /// # Errors
     /// The state disk cannot be written.
-    pub fn resolve(&self, found: MachineConfig) -> Result<MachineConfig, kontiki_pki::Error> {
-        let text = found.to_yaml();
-        if fs::read_to_string(&self.overridden).is_ok_and(|t| t == text)
+    pub fn resolve(
+        &self,
+        source_config: MachineConfig,
+    ) -> Result<MachineConfig, kontiki_pki::Error> {
+        let text = source_config.to_yaml();
+        if fs::read_to_string(&self.overridden_path).is_ok_and(|t| t == text)
             && let Some(applied) = self.current()
         {
             tracing::info!("using the machine config that an administrator has applied");
             return Ok(applied);
         }
         self.write(&self.current, &text)?;
-        match fs::remove_file(&self.overridden) {
+        match fs::remove_file(&self.overridden_path) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => {
                 Err(kontiki_pki::Error::Write {
-                    path: self.overridden.display().to_string(),
+                    path: self.overridden_path.display().to_string(),
                     source,
                 })
             }
-            _ => Ok(found),
+            _ => Ok(source_config),
         }
     }
 
@@ -80,8 +83,8 @@ impl ConfigStore {
         old: &MachineConfig,
         new: &MachineConfig,
     ) -> Result<(), kontiki_pki::Error> {
-        if !self.overridden.exists() {
-            self.write(&self.overridden, &old.to_yaml())?;
+        if !self.overridden_path.exists() {
+            self.write(&self.overridden_path, &old.to_yaml())?;
         }
         self.write(&self.current, &new.to_yaml())
     }
@@ -105,30 +108,30 @@ mod tests {
     #[test]
     fn an_applied_config_is_used_until_the_source_changes() {
         let dir = tempfile::tempdir().expect("a directory");
-        let store = ConfigStore::at(&dir.path().join("machine-config"));
-        let found = kontiki_machine::parse(CONFIG).expect("valid");
+        let store = ConfigStore::in_dir(&dir.path().join("machine-config"));
+        let source_config = kontiki_machine::parse(CONFIG).expect("valid");
         let with_label = |value: &str| {
-            let mut config = found.clone();
+            let mut config = source_config.clone();
             config.node.labels.insert("rack".into(), value.into());
             config
         };
         let resolve = |c: &MachineConfig| store.resolve(c.clone()).expect("written");
         assert_eq!(store.current(), None);
-        assert_eq!(resolve(&found), found);
+        assert_eq!(resolve(&source_config), source_config);
         let (first, second) = (with_label("1"), with_label("2"));
-        store.apply(&found, &first).expect("written");
-        assert_eq!(resolve(&found), first);
+        store.apply(&source_config, &first).expect("written");
+        assert_eq!(resolve(&source_config), first);
         store.apply(&first, &second).expect("written");
-        assert_eq!(resolve(&found), second);
+        assert_eq!(resolve(&source_config), second);
         assert_eq!(store.current(), Some(second.clone()));
         let mode = |path: &Path| fs::metadata(path).expect("there").permissions().mode();
         assert_eq!(mode(&store.dir) & 0o777, 0o700);
-        for path in [&store.current, &store.overridden] {
+        for path in [&store.current, &store.overridden_path] {
             assert_eq!(mode(path) & 0o777, 0o600, "{}", path.display());
         }
         // The source has changed since, so its config is used.
         let other = with_label("3");
         assert_eq!(resolve(&other), other);
-        assert_eq!(resolve(&found), found);
+        assert_eq!(resolve(&source_config), source_config);
     }
 }

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use kontiki_machine::sources::{self, ConfigCandidate, ConfigSource, MountedVolume, SourceError};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
-use crate::partitions::{self, ESP};
+use crate::partitions::{self, ESP_PARTITION_NAME};
 
 /// The mount point of a volume while it is read. Configs contain secrets: other users may not enter the directory above.
 const MOUNT_POINT: &str = "/run/volumes/document";
 /// For each file system the offset of the volume label, and its length with trailing spaces.
-const LABELS: [(&str, u64, usize); 3] = [
+const LABEL_POSITIONS: [(&str, u64, usize); 3] = [
     ("iso9660", 32_768 + 40, 32),
     ("vfat", 71, 11),
     ("vfat", 43, 11),
@@ -50,13 +50,13 @@ pub(crate) fn create_private_dir(directory: &str) -> io::Result<()> {
 /// The volumes that may contain a config: the source, the file system, the device.
 fn config_volumes() -> Vec<(ConfigSource, &'static str, PathBuf)> {
     let mut found = Vec::new();
-    if let Some(esp) = partitions::find_by_name(ESP) {
+    if let Some(esp) = partitions::find_by_name(ESP_PARTITION_NAME) {
         found.push((ConfigSource::Esp, "vfat", esp));
     }
     let devices = fs::read_dir("/sys/class/block").into_iter().flatten();
     for device in devices.flatten() {
         let path = Path::new("/dev").join(device.file_name());
-        for (file_system, offset, length) in LABELS {
+        for (file_system, offset, length) in LABEL_POSITIONS {
             let label = volume_label(&path, offset, length).unwrap_or_default();
             if let Some(source) = ConfigSource::from_volume_label(&label) {
                 found.push((source, file_system, path));
@@ -81,7 +81,7 @@ mod tests {
     fn volume_labels_are_read_at_the_offset_of_the_file_system() {
         let disk = tempfile::NamedTempFile::new().expect("a file");
         disk.as_file().set_len(40_000).expect("sized");
-        for (_, offset, length) in LABELS {
+        for (_, offset, length) in LABEL_POSITIONS {
             let text = format!("{:length$}", "cidata");
             let file = disk.as_file();
             file.write_all_at(text.as_bytes(), offset).expect("written");

@@ -10,7 +10,7 @@ use kontiki_base::Tasks;
 use tokio::sync::watch;
 
 /// The consoles that the kernel writes to.
-const ACTIVE: &str = "/sys/class/tty/console/active";
+const ACTIVE_CONSOLES_FILE: &str = "/sys/class/tty/console/active";
 /// The health of a machine whose node is ready.
 pub const READY: &str = "ready";
 
@@ -65,7 +65,8 @@ impl Console {
                 if text != last {
                     last.clone_from(&text);
                     // Writing to a serial line can block for long.
-                    let _shown = tokio::task::spawn_blocking(move || show(&text)).await;
+                    let _shown =
+                        tokio::task::spawn_blocking(move || write_to_consoles(&text)).await;
                 }
                 tokio::select! {
                     () = token.cancelled() => return,
@@ -98,8 +99,8 @@ impl Console {
     }
 }
 
-fn show(text: &str) {
-    let active = fs::read_to_string(ACTIVE).unwrap_or_default();
+fn write_to_consoles(text: &str) {
+    let active = fs::read_to_string(ACTIVE_CONSOLES_FILE).unwrap_or_default();
     for name in active.split_whitespace() {
         let console = fs::File::options()
             .write(true)

@@ -135,7 +135,7 @@ impl DhcpClient {
     ///
     /// # Errors
     /// The link was removed, or does not accept packets.
-    pub async fn lease(&self, previous: Option<&Lease>) -> io::Result<Lease> {
+    pub async fn request_lease(&self, previous: Option<&Lease>) -> io::Result<Lease> {
         let socket = self.socket()?;
         let mut backoff = Backoff::new(RESPONSE_TIMEOUT_INITIAL, RESPONSE_TIMEOUT_MAX);
         let mut renewing = previous.cloned();
@@ -281,9 +281,9 @@ mod tests {
 
     #[test]
     fn responses_to_other_requests_and_malformed_packets_are_ignored() {
-        let (ours, theirs) = (client(), client());
-        let request = ours.message(MessageType::Discover);
-        let mut other = theirs.message(MessageType::Discover);
+        let (this_client, other_client) = (client(), client());
+        let request = this_client.message(MessageType::Discover);
+        let mut other = other_client.message(MessageType::Discover);
         other.set_xid(request.xid().wrapping_add(1));
         let offer = DhcpOption::MessageType(MessageType::Offer);
         assert!(respond(&request, vec![offer]).is_some());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use kontiki_base::HasIpFamily;
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use kontiki_host::{LinkError, Links, Mac, Route};
 use kontiki_machine::config::{LinkConfig, NetworkConfig};
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ use crate::dhcp::{DhcpClient, Lease};
 mod resolv_conf;
 
 /// The metric of the first link's default route. It is the lowest, so that the first link is preferred.
-const METRIC_FIRST: u32 = 100;
+const FIRST_LINK_METRIC: u32 = 100;
 
 /// The links of the machine config cannot be configured.
 #[derive(Debug, thiserror::Error)]
@@ -74,17 +74,17 @@ impl NetworkManager {
         links.ensure_up("lo", None).await?;
         let status = Arc::new(watch::Sender::new(LinkStatuses::new()));
         let present = ethernet_links(links).await?;
-        for (i, (link, wanted)) in match_links(config, &present)?.into_iter().enumerate() {
-            links.ensure_up(&link.0, wanted.mtu).await?;
+        for (i, (link, link_config)) in match_links(config, &present)?.into_iter().enumerate() {
+            links.ensure_up(&link.0, link_config.mtu).await?;
             let manager = LinkManager {
                 link: link.0.clone(),
-                metric: METRIC_FIRST + u32::try_from(i).unwrap_or_default(),
-                mtu_bytes: wanted.mtu,
+                metric: FIRST_LINK_METRIC + u32::try_from(i).unwrap_or_default(),
+                mtu_bytes: link_config.mtu,
                 links: links.clone(),
                 status: status.clone(),
             };
-            manager.apply_static(&wanted).await?;
-            if wanted.uses_dhcp() {
+            manager.apply_static(&link_config).await?;
+            if link_config.uses_dhcp() {
                 let client = Arc::new(DhcpClient::new(
                     &link.0,
                     link.1,
@@ -102,7 +102,7 @@ impl NetworkManager {
                 });
             }
         }
-        resolv_conf::maintain(config.clone(), status.subscribe(), tasks);
+        resolv_conf::keep_updated(config.clone(), status.subscribe(), tasks);
         let first_mac = present.first().map(|(_, mac)| *mac).unwrap_or_default();
         Ok(NetworkManager { status, first_mac })
     }
@@ -113,9 +113,10 @@ impl NetworkManager {
     }
 
     /// Waits until a link has an address, and returns the status of all links.
-    pub async fn connected(&self) -> LinkStatuses {
+    pub async fn wait_for_address(&self) -> LinkStatuses {
         let mut status = self.status.subscribe();
-        let is_connected = |links: &LinkStatuses| links.values().any(|g| !g.addresses.is_empty());
+        let is_connected =
+            |links: &LinkStatuses| links.values().any(|link| !link.addresses.is_empty());
         match status.wait_for(is_connected).await {
             Ok(links) => links.clone(),
             // The tasks that configure the links have ended.
@@ -165,14 +166,14 @@ fn match_links(
         let all = present.iter().cloned();
         return Ok(all.map(|l| (l, LinkConfig::default())).collect());
     }
-    let find = |wanted: &LinkConfig| {
-        let mac = wanted.mac.as_deref().map(str::to_lowercase);
+    let find = |link_config: &LinkConfig| {
+        let mac = link_config.mac.as_deref().map(str::to_lowercase);
         let found = present.iter().find(|(name, address)| {
-            wanted.name.as_ref().is_none_or(|n| n == name)
+            link_config.name.as_ref().is_none_or(|n| n == name)
                 && mac.as_ref().is_none_or(|m| *m == address.to_string())
         });
         found.cloned().ok_or_else(|| NetworkError::NoLink {
-            wanted: [&wanted.name, &wanted.mac]
+            wanted: [&link_config.name, &link_config.mac]
                 .into_iter()
                 .flatten()
                 .cloned()
@@ -201,11 +202,11 @@ struct LinkManager {
 
 impl LinkManager {
     /// Sets the addresses and routes of the machine config.
-    async fn apply_static(&self, wanted: &LinkConfig) -> Result<(), LinkError> {
-        for address in &wanted.addresses {
+    async fn apply_static(&self, link_config: &LinkConfig) -> Result<(), LinkError> {
+        for address in &link_config.addresses {
             self.links.ensure_address(&self.link, *address).await?;
         }
-        for route in &wanted.routes {
+        for route in &link_config.routes {
             let (gateway, family) = (route.via, route.via.family());
             let to = route.to.unwrap_or_else(|| family.all_addresses());
             if to.family() != family {
@@ -213,10 +214,10 @@ impl LinkManager {
                 continue;
             }
             let metric = route.metric.unwrap_or(self.metric);
-            self.ensure_route(to, gateway, metric, &wanted.addresses)
+            self.ensure_route(to, gateway, metric, &link_config.addresses)
                 .await?;
         }
-        let addresses = wanted.addresses.clone();
+        let addresses = link_config.addresses.clone();
         self.status.send_modify(|statuses| {
             statuses.entry(self.link.clone()).or_default().addresses = addresses;
         });
@@ -253,7 +254,7 @@ impl LinkManager {
     async fn run_dhcp(&self, client: &DhcpClient) {
         let mut previous: Option<Lease> = None;
         loop {
-            let lease = match client.lease(previous.as_ref()).await {
+            let lease = match client.request_lease(previous.as_ref()).await {
                 Ok(lease) => lease,
                 Err(e) => {
                     tracing::error!(link = self.link, error = %e, "cannot request a DHCP lease");
@@ -263,7 +264,7 @@ impl LinkManager {
             if let Err(e) = self.apply_lease(&lease, previous.as_ref()).await {
                 tracing::error!(
                     link = self.link,
-                    error = chain(&e),
+                    error = error_chain(&e),
                     "cannot apply the DHCP lease"
                 );
                 return;

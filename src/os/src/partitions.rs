@@ -9,7 +9,7 @@ use gpt::{GptConfig, GptError};
 use kontiki_host::partitions as kernel;
 
 /// The name of the EFI system partition.
-pub(crate) const ESP: &str = "esp";
+pub(crate) const ESP_PARTITION_NAME: &str = "esp";
 /// Smaller growth is skipped.
 const GROWTH_BYTES_MIN: u64 = 16 << 20;
 
@@ -48,7 +48,9 @@ pub fn grow(partition: &Path) -> Result<bool, GrowError> {
         disk: disk.clone(),
         source,
     };
-    let Some((start_bytes, size_bytes)) = extend_last(&disk, number).map_err(table_error)? else {
+    let Some((start_bytes, size_bytes)) =
+        extend_last_partition(&disk, number).map_err(table_error)?
+    else {
         return Ok(false);
     };
     let resized =
@@ -71,7 +73,7 @@ fn disk_of(partition: &Path) -> Option<(PathBuf, u32)> {
 
 /// Moves the end of the last partition to the end of the disk. Returns the partition's start and new size in bytes; `None` if it would not
 /// grow enough.
-fn extend_last(disk: &Path, number: u32) -> Result<Option<(u64, u64)>, GptError> {
+fn extend_last_partition(disk: &Path, number: u32) -> Result<Option<(u64, u64)>, GptError> {
     let mut table = GptConfig::new().writable(true).open(disk)?;
     let sector_bytes = table.logical_block_size().as_u64();
     let mut partitions = table.partitions().clone();
@@ -129,7 +131,7 @@ mod tests {
                 .status
                 .success()
         );
-        let grown = |number| extend_last(disk.path(), number).expect("a table");
+        let grown = |number| extend_last_partition(disk.path(), number).expect("a table");
         assert_eq!(grown(2), None, "there is no free space");
         disk.as_file().set_len(64 << 20).expect("sized");
         assert_eq!(grown(1), None, "it is not the last partition");

@@ -44,7 +44,7 @@ const OPTIONAL_MOUNTS: [&str; 3] = [
     "/sys/firmware/efi/efivars",
 ];
 /// Symbolic links that programs expect in `/dev`.
-const LINKS: [(&str, &str); 4] = [
+const DEV_SYMLINKS: [(&str, &str); 4] = [
     ("/dev/fd", "/proc/self/fd"),
     ("/dev/stdin", "/proc/self/fd/0"),
     ("/dev/stdout", "/proc/self/fd/1"),
@@ -95,19 +95,19 @@ impl PowerAction {
     }
 }
 
-/// Runs as process 1: mounts file systems, runs this program with the arguments `worker`, reaps orphaned processes and finally
+/// Runs as process 1: mounts file systems, runs this program with the arguments `worker_args`, reaps orphaned processes and finally
 /// switches the machine off.
 ///
 /// # Errors
 /// A required mount or setting failed. The kernel panics when process 1 returns, and the machine reboots.
-pub fn run(worker: &[&str]) -> io::Result<Infallible> {
+pub fn run(worker_args: &[&str]) -> io::Result<Infallible> {
     mount_and_configure()?;
     loop {
-        let worker_pid = spawn(worker);
+        let worker_pid = spawn(worker_args);
         let action = match &worker_pid {
             Ok(pid) => reap_until_exit(*pid)?,
             Err(e) => {
-                log(&format!("cannot start {worker:?}: {e}"));
+                log(&format!("cannot start {worker_args:?}: {e}"));
                 None
             }
         };
@@ -137,7 +137,7 @@ fn mount_and_configure() -> io::Result<()> {
             _ => {}
         }
     }
-    for (link, target) in LINKS {
+    for (link, target) in DEV_SYMLINKS {
         std::os::unix::fs::symlink(target, link)?;
     }
     // An overlay in memory: the files of the machine config are written again at each boot.
@@ -165,10 +165,10 @@ fn mount_and_configure() -> io::Result<()> {
     Ok(())
 }
 
-fn spawn(worker: &[&str]) -> io::Result<Pid> {
+fn spawn(worker_args: &[&str]) -> io::Result<Pid> {
     let log = std::fs::File::options().write(true).open(KERNEL_LOG)?;
     let child = Command::new("/proc/self/exe")
-        .args(worker)
+        .args(worker_args)
         .env_clear()
         .env("PATH", PATH)
         .env("HOME", "/run")
@@ -216,7 +216,7 @@ fn shut_down(action: PowerAction) -> io::Result<Infallible> {
     rustix::fs::sync();
     for dir in ["/etc/kontiki", "/var"] {
         for mount in KernelMounts
-            .mount_points_under(Path::new(dir))
+            .mount_points_at_or_below(Path::new(dir))
             .unwrap_or_default()
         {
             if let Err(e) = KernelMounts.unmount(&mount) {

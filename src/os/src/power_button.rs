@@ -11,10 +11,10 @@ const EV_KEY: u16 = 1;
 const KEY_POWER: u16 = 116;
 
 /// Returns when the power button is pressed, or when the host of a virtual machine requests a shutdown.
-pub async fn pressed() {
+pub async fn wait_for_press() {
     let buttons = input_devices().into_iter().map(|path| {
         Box::pin(async move {
-            if let Err(e) = pressed_on_device(&path).await {
+            if let Err(e) = wait_for_press_on_device(&path).await {
                 tracing::debug!(device = %path.display(), error = %e, "cannot read an input device");
                 std::future::pending::<()>().await;
             }
@@ -36,7 +36,7 @@ fn input_devices() -> Vec<PathBuf> {
         .collect()
 }
 
-async fn pressed_on_device(device: &Path) -> std::io::Result<()> {
+async fn wait_for_press_on_device(device: &Path) -> std::io::Result<()> {
     let mut file = tokio::fs::File::open(device).await?;
     let mut event = [0; EVENT_BYTES];
     loop {

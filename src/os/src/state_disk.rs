@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kontiki_base::{chain, private};
+use kontiki_base::{error_chain, private_dir};
 use kontiki_host::command::{CommandError, Program};
 use kontiki_host::mounts::{KernelMounts, MountError, Mounts};
 use rustix::mount::{MountFlags, mount};
@@ -54,7 +54,7 @@ pub enum StateDiskError {
     Missing(String),
     /// The disk is too small.
     #[error("the state disk {} has {} MiB, and {} MiB are needed: enlarge it and reboot", device.display(), size_bytes >> 20, SIZE_BYTES_MIN >> 20)]
-    Small {
+    TooSmall {
         /// The disk.
         device: PathBuf,
         /// The disk's size.
@@ -65,7 +65,7 @@ pub enum StateDiskError {
     Partition(#[from] GrowError),
     /// The disk is neither empty nor an ext4 file system.
     #[error("the disk {} has foreign contents; to use it as the state disk, overwrite its first MiB with zeros and reboot", .0.display())]
-    Foreign(PathBuf),
+    UnknownContent(PathBuf),
     /// The disk cannot be read.
     #[error("cannot read the state disk {}", device.display())]
     Read {
@@ -115,46 +115,52 @@ enum DiskContent {
     Ext4 {
         size_bytes: u64,
     },
-    Foreign,
+    Unknown,
 }
 
-/// Mounts the state disk and prepares its directories. `wanted` is the path of its device, by default the partition `state`.
+/// Mounts the state disk and prepares its directories. `configured_device` is the path of its device, by default the partition `state`.
 /// Existing mounts are kept.
 ///
 /// # Errors
 /// There is no such disk, or it cannot be used.
-pub async fn prepare(wanted: Option<&str>) -> Result<(), StateDiskError> {
+pub async fn prepare(configured_device: Option<&str>) -> Result<(), StateDiskError> {
     let (root, keys) = (Path::new(MOUNT_POINT), Path::new(KEYS_BIND_MOUNT.1));
-    complete_mounts(root, keys, &KernelMounts, mount_disk(wanted, root)).await
+    complete_mounts(
+        root,
+        keys,
+        &KernelMounts,
+        mount_disk(configured_device, root),
+    )
+    .await
 }
 
 /// Performs the steps that are still missing: a previous attempt may have failed after any of them.
 async fn complete_mounts(
     root: &Path,
-    keys: &Path,
+    keys_dir: &Path,
     mounts: &dyn Mounts,
-    disk: impl Future<Output = Result<(), StateDiskError>>,
+    mount_root: impl Future<Output = Result<(), StateDiskError>>,
 ) -> Result<(), StateDiskError> {
     if !mounts.is_mounted(root)? {
-        disk.await?;
+        mount_root.await?;
     }
     let created = DIRECTORIES
         .iter()
         .try_for_each(|d| fs::create_dir_all(root.join(d)));
     created
-        .and_then(|()| private::create_dir(&root.join(KEYS_BIND_MOUNT.0)))
+        .and_then(|()| private_dir::create_dir(&root.join(KEYS_BIND_MOUNT.0)))
         .map_err(|source| StateDiskError::Directories {
             root: root.to_owned(),
             source,
         })?;
-    if !mounts.is_mounted(keys)? {
-        mounts.bind(&root.join(KEYS_BIND_MOUNT.0), keys)?;
+    if !mounts.is_mounted(keys_dir)? {
+        mounts.bind(&root.join(KEYS_BIND_MOUNT.0), keys_dir)?;
     }
     Ok(())
 }
 
-async fn mount_disk(wanted: Option<&str>, root: &Path) -> Result<(), StateDiskError> {
-    let device = wait_for_device(wanted).await?;
+async fn mount_disk(configured_device: Option<&str>, root: &Path) -> Result<(), StateDiskError> {
+    let device = wait_for_device(configured_device).await?;
     if partitions::grow(&device)? {
         tracing::info!(partition = %device.display(), "extended the state partition to the end of its disk");
     }
@@ -170,7 +176,7 @@ async fn mount_disk(wanted: Option<&str>, root: &Path) -> Result<(), StateDiskEr
     let path = device.to_string_lossy();
     match content {
         DiskContent::Empty if size_bytes < SIZE_BYTES_MIN => {
-            return Err(StateDiskError::Small { device, size_bytes });
+            return Err(StateDiskError::TooSmall { device, size_bytes });
         }
         DiskContent::Empty => {
             tracing::info!(disk = %path, "the state disk is empty: creating a file system");
@@ -181,7 +187,7 @@ async fn mount_disk(wanted: Option<&str>, root: &Path) -> Result<(), StateDiskEr
             MKFS.run(&args, b"").await.map_err(failed)?;
         }
         DiskContent::Ext4 { .. } => check_file_system(&path).await.map_err(failed)?,
-        DiskContent::Foreign => return Err(StateDiskError::Foreign(device)),
+        DiskContent::Unknown => return Err(StateDiskError::UnknownContent(device)),
     }
     let flags = MountFlags::NOATIME | MountFlags::NOSUID | MountFlags::NODEV;
     // Project quotas limit the sizes of local PersistentVolumes. A disk that an earlier version has formatted has no quotas.
@@ -202,7 +208,7 @@ async fn mount_disk(wanted: Option<&str>, root: &Path) -> Result<(), StateDiskEr
         // The node also works with the old size.
         if let Err(e) = RESIZE.run(&[&path], b"").await {
             tracing::error!(
-                error = chain(&e),
+                error = error_chain(&e),
                 "cannot extend the file system; the next boot tries again"
             );
         }
@@ -227,10 +233,10 @@ async fn check_file_system(path: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
-async fn wait_for_device(wanted: Option<&str>) -> Result<PathBuf, StateDiskError> {
+async fn wait_for_device(configured_device: Option<&str>) -> Result<PathBuf, StateDiskError> {
     let deadline = tokio::time::Instant::now() + DISK_TIMEOUT;
     loop {
-        let device = match wanted {
+        let device = match configured_device {
             Some(path) => Some(PathBuf::from(path)).filter(|p| p.exists()),
             None => partitions::find_by_name(PARTITION),
         };
@@ -238,7 +244,8 @@ async fn wait_for_device(wanted: Option<&str>) -> Result<PathBuf, StateDiskError
             return Ok(device);
         }
         if tokio::time::Instant::now() > deadline {
-            let name = wanted.map_or_else(|| format!("partition {PARTITION}"), str::to_owned);
+            let name =
+                configured_device.map_or_else(|| format!("partition {PARTITION}"), str::to_owned);
             return Err(StateDiskError::Missing(name));
         }
         tokio::time::sleep(DISK_POLL_INTERVAL).await;
@@ -273,7 +280,7 @@ fn classify(start: &[u8]) -> DiskContent {
                 size_bytes: u64::from(blocks) << (10 + log_block_size),
             }
         }
-        _ => DiskContent::Foreign,
+        _ => DiskContent::Unknown,
     }
 }
 
@@ -303,7 +310,10 @@ mod tests {
                 .await
                 .expect("done");
         }
-        assert_eq!(mounts.mount_points_under(&keys).expect("listed"), [keys]);
+        assert_eq!(
+            mounts.mount_points_at_or_below(&keys).expect("listed"),
+            [keys]
+        );
         assert!(root.join("lib/kontiki").is_dir());
     }
 
@@ -320,6 +330,6 @@ mod tests {
         let size_bytes = 32 << 20;
         assert_eq!(content(), (DiskContent::Ext4 { size_bytes }, 64 << 20));
         fs::write(&path, "a text file").expect("written");
-        assert_eq!(content().0, DiskContent::Foreign);
+        assert_eq!(content().0, DiskContent::Unknown);
     }
 }

@@ -188,11 +188,15 @@ mod tests {
         }
     }
 
-    async fn exit_reasons(script: &'static str, log: &ProgramLog, until: usize) -> Vec<String> {
+    async fn exit_reasons(
+        script: &'static str,
+        log: &ProgramLog,
+        exit_count: usize,
+    ) -> Vec<String> {
         let (token, reasons) = (CancellationToken::new(), Mutex::new(Vec::new()));
         let on_exit = |why| {
             reasons.lock().push(why);
-            if reasons.lock().len() == until {
+            if reasons.lock().len() == exit_count {
                 token.cancel();
             }
         };

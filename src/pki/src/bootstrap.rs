@@ -19,7 +19,7 @@ pub const SECRET_PREFIX: &str = "bootstrap-token-";
 /// The prefix of the user names of tokens; the token's id follows.
 pub const USER_PREFIX: &str = "system:bootstrap:";
 /// The group of all tokens. Additional groups begin with it and a colon.
-pub const GROUP: &str = "system:bootstrappers";
+pub const BOOTSTRAPPERS_GROUP: &str = "system:bootstrappers";
 /// The group of tokens that add a master to the cluster.
 pub const MASTER_JOIN_GROUP: &str = "system:bootstrappers:kontiki:server";
 /// The namespace of the ConfigMap that describes the cluster to machines that join.
@@ -136,9 +136,12 @@ fn signing_input(header: &str, text: &str) -> String {
     format!("{header}.{}", BASE64.encode(text))
 }
 
-/// Whether a token may have this group in addition to [`GROUP`].
+/// Whether a token may have this group in addition to [`BOOTSTRAPPERS_GROUP`].
 pub fn is_extra_group(group: &str) -> bool {
-    let Some(suffix) = group.strip_prefix(GROUP).and_then(|g| g.strip_prefix(':')) else {
+    let Some(suffix) = group
+        .strip_prefix(BOOTSTRAPPERS_GROUP)
+        .and_then(|g| g.strip_prefix(':'))
+    else {
         return false;
     };
     let is_alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();

@@ -19,12 +19,12 @@ const CERTIFICATE_DAYS: i64 = 365;
 const BACKDATE_SECONDS: i64 = 300;
 
 /// The DNS name in the peer certificates of all masters.
-pub const PEER_NAME: &str = "peer.kontiki";
+pub const PEER_DNS_NAME: &str = "peer.kontiki";
 /// The common name of the API server's client certificate for extension servers, which trust its headers about the user of a request. No
 /// other client gets a certificate with this name.
-pub const FRONT_PROXY: &str = "front-proxy-client";
+pub const FRONT_PROXY_COMMON_NAME: &str = "front-proxy-client";
 /// The DNS name in the certificates of the machine API, through which administrators manage a machine that runs the node image.
-pub const MACHINE_NAME: &str = "machine.kontiki";
+pub const MACHINE_API_DNS_NAME: &str = "machine.kontiki";
 
 /// A certificate authority: its certificate and its key.
 pub struct Ca {
@@ -136,7 +136,7 @@ impl Profile {
     pub fn peer(node: &str, addresses: &[IpAddr]) -> Profile {
         Profile {
             common_name: node.to_owned(),
-            dns_names: vec![PEER_NAME.to_owned(), node.to_owned()],
+            dns_names: vec![PEER_DNS_NAME.to_owned(), node.to_owned()],
             addresses: addresses.to_vec(),
             server: true,
             client: true,
@@ -146,10 +146,14 @@ impl Profile {
     }
 
     /// The certificate of the machine API until the machine has joined a cluster. It is a part of the machine config.
-    pub fn machine(lifetime: Lifetime) -> Profile {
+    pub fn machine_api(lifetime: Lifetime) -> Profile {
         Profile {
             lifetime,
-            ..Profile::server(MACHINE_NAME, &[MACHINE_NAME.to_owned()], &[])
+            ..Profile::server(
+                MACHINE_API_DNS_NAME,
+                &[MACHINE_API_DNS_NAME.to_owned()],
+                &[],
+            )
         }
     }
 
@@ -290,8 +294,8 @@ impl Ca {
     ///
     /// # Errors
     /// The certificate cannot be parsed.
-    pub fn pin(&self) -> Result<String, Error> {
-        pin(&self.cert_pem)
+    pub fn public_key_pin(&self) -> Result<String, Error> {
+        public_key_pin(&self.cert_pem)
     }
 }
 
@@ -299,7 +303,7 @@ impl Ca {
 ///
 /// # Errors
 /// The certificate cannot be parsed.
-pub fn pin(cert_pem: &str) -> Result<String, Error> {
+pub fn public_key_pin(cert_pem: &str) -> Result<String, Error> {
     with_certificate(cert_pem, |c| {
         let hash = Sha256::digest(c.public_key().raw);
         let hex: String = hash.iter().map(|b| format!("{b:02x}")).collect();
@@ -400,12 +404,15 @@ mod tests {
     fn a_ca_round_trips_and_keeps_its_pin() {
         let ca = Ca::create("kubernetes").expect("a new CA");
         let again = Ca::from_pem(ca.cert_pem(), ca.key_pem()).expect("reads back");
-        assert_eq!(ca.pin().expect("pin"), again.pin().expect("pin"));
-        assert!(ca.pin().expect("pin").starts_with("sha256:"));
+        assert_eq!(
+            ca.public_key_pin().expect("pin"),
+            again.public_key_pin().expect("pin")
+        );
+        assert!(ca.public_key_pin().expect("pin").starts_with("sha256:"));
     }
 
     #[test]
-    fn a_foreign_key_is_refused() {
+    fn the_key_of_another_ca_is_refused() {
         let (a, b) = (Ca::create("a").expect("CA"), Ca::create("b").expect("CA"));
         let e = Ca::from_pem(a.cert_pem(), b.key_pem()).expect_err("not a pair");
         assert!(e.to_string().contains("does not belong"), "{e}");
@@ -429,7 +436,7 @@ mod tests {
         let id = ca
             .issue(&Profile::client("me", "system:masters"))
             .expect("issued");
-        let der = crate::tls::certificates(&id.cert_pem).expect("PEM");
+        let der = tls::certificates(&id.cert_pem).expect("PEM");
         let subject = crate::Subject::from_certificate(&der[0]).expect("a subject");
         assert_eq!(
             (subject.user.as_str(), subject.groups),

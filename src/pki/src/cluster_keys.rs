@@ -11,7 +11,7 @@ use crate::{Ca, Error, files};
 /// The version of the document.
 const VERSION: u32 = 1;
 /// The journal file, which exists while the individual files are written, so that the next start can recover from a crash.
-const DOCUMENT_FILE: &str = "cluster-keys.json";
+const JOURNAL_FILE: &str = "cluster-keys.json";
 const CA_NAME: &str = "kubernetes";
 const PEER_CA_NAME: &str = "kontiki peer CA";
 
@@ -126,7 +126,7 @@ impl ClusterKeys {
     /// A file cannot be written.
     pub fn install(&self, dir: &Path) -> Result<(), Error> {
         files::write(
-            &dir.join(DOCUMENT_FILE),
+            &dir.join(JOURNAL_FILE),
             &format!("{}\n", self.to_json()),
             true,
         )?;
@@ -238,10 +238,10 @@ impl ClusterKeys {
         }
         let remove = || {
             std::fs::File::open(dir)?.sync_all()?;
-            std::fs::remove_file(dir.join(DOCUMENT_FILE))
+            std::fs::remove_file(dir.join(JOURNAL_FILE))
         };
         remove().map_err(|source| Error::Write {
-            path: dir.join(DOCUMENT_FILE).display().to_string(),
+            path: dir.join(JOURNAL_FILE).display().to_string(),
             source,
         })
     }
@@ -249,7 +249,7 @@ impl ClusterKeys {
     fn check(&self) -> Result<(), Error> {
         Ca::from_pem(&self.ca_cert_pem, &self.ca_key_pem)?;
         Ca::from_pem(&self.peer_ca_cert_pem, &self.peer_ca_key_pem)?;
-        service_account_key(&self.service_account_key_pem)
+        check_service_account_key(&self.service_account_key_pem)
     }
 
     /// As [`ClusterKeys::check`], with the file in the error.
@@ -264,11 +264,11 @@ impl ClusterKeys {
         Ca::from_pem(&self.ca_cert_pem, &self.ca_key_pem).map_err(malformed("ca.crt"))?;
         Ca::from_pem(&self.peer_ca_cert_pem, &self.peer_ca_key_pem)
             .map_err(malformed("peer-ca.crt"))?;
-        service_account_key(&self.service_account_key_pem).map_err(malformed("sa.key"))
+        check_service_account_key(&self.service_account_key_pem).map_err(malformed("sa.key"))
     }
 }
 
-fn service_account_key(pem: &str) -> Result<(), Error> {
+fn check_service_account_key(pem: &str) -> Result<(), Error> {
     KeyPair::from_pem(pem).map(drop).map_err(|e| Error::Parse {
         what: "private key",
         why: e.to_string(),
@@ -277,7 +277,7 @@ fn service_account_key(pem: &str) -> Result<(), Error> {
 
 /// Completes a [`ClusterKeys::install`] that a crash interrupted.
 fn complete_install(dir: &Path) -> Result<(), Error> {
-    let path = dir.join(DOCUMENT_FILE);
+    let path = dir.join(JOURNAL_FILE);
     let Some(text) = files::read(&path)? else {
         return Ok(());
     };
@@ -330,7 +330,7 @@ mod tests {
             let mode = std::fs::metadata(dir.path().join(f.name)).expect("there");
             assert_eq!(mode.permissions().mode() & 0o777, 0o600, "{}", f.name);
         }
-        assert!(!dir.path().join(DOCUMENT_FILE).exists());
+        assert!(!dir.path().join(JOURNAL_FILE).exists());
     }
 
     #[test]
@@ -342,13 +342,13 @@ mod tests {
         );
         old.install(dir.path()).expect("installed");
         // Simulates a crash after the document and the first file were written.
-        std::fs::write(dir.path().join(DOCUMENT_FILE), new.to_json()).expect("written");
+        std::fs::write(dir.path().join(JOURNAL_FILE), new.to_json()).expect("written");
         std::fs::write(dir.path().join("ca.key"), &new.ca_key_pem).expect("written");
         assert_eq!(ClusterKeys::load(dir.path()).expect("finished"), Some(new));
     }
 
     #[test]
-    fn missing_keys_are_named() {
+    fn the_error_names_the_missing_key_file() {
         let dir = tempfile::tempdir().expect("a directory");
         ClusterKeys::load_or_create(dir.path()).expect("made");
         std::fs::remove_file(dir.path().join("sa.key")).expect("removed");

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn issued_text_has_only_certificates() {
+    fn a_bundle_may_contain_only_certificates() {
         let ca = crate::Ca::create("kubernetes").expect("a CA");
         let good = ca.cert_pem().to_owned();
         assert!(check_certificates((good.clone() + &good).as_bytes()).is_ok());

@@ -17,14 +17,14 @@ use sha2::{Digest, Sha256};
 use crate::{Error, files, tls};
 
 /// The name of the key file, which is in the same directory as the CA.
-pub const FILE: &str = "encryption.key";
+pub const KEY_FILE_NAME: &str = "encryption.key";
 /// The length of a key, in bytes.
 pub const KEY_BYTES: usize = 32;
 /// The size that encryption adds, in bytes: nonce and tag.
 pub const OVERHEAD_BYTES: usize = NONCE_LEN + 16;
 /// The maximum number of keys in a file.
 const FILE_KEYS_MAX: usize = 1000;
-const FILE_HEAD: &str = "\
+const FILE_HEADER: &str = "\
 # Keys that encrypt the Secrets of this cluster, and the cluster's own keys in its snapshots. The newest is first.
 # Without its key a snapshot cannot be restored: keep a copy of this file, and not beside the snapshots.
 # Each line is: format, id, key. Delete a line when no snapshot needs its key any more.
@@ -115,7 +115,7 @@ pub fn cipher(key: &[u8; KEY_BYTES]) -> LessSafeKey {
 ///
 /// # Errors
 /// The system's random number generator fails.
-pub fn random<const N: usize>() -> Result<[u8; N], Error> {
+pub fn random_bytes<const N: usize>() -> Result<[u8; N], Error> {
     let mut bytes = [0; N];
     let filled = SystemRandom::new().fill(&mut bytes);
     filled.map(|()| bytes).map_err(|_| Error::Random)
@@ -127,7 +127,7 @@ impl EncryptionKey {
     /// # Errors
     /// The system's random number generator fails.
     pub fn generate() -> Result<EncryptionKey, Error> {
-        random().map(EncryptionKey::from)
+        random_bytes().map(EncryptionKey::from)
     }
 
     /// Derives a key for one purpose from a private key.
@@ -166,7 +166,7 @@ impl EncryptionKey {
     /// # Panics
     /// The content has more than 64 GiB.
     pub fn encrypt(&self, purpose: &[u8], content: &[u8]) -> Result<Vec<u8>, Error> {
-        let nonce: [u8; NONCE_LEN] = random()?;
+        let nonce: [u8; NONCE_LEN] = random_bytes()?;
         let mut out = Vec::with_capacity(content.len() + OVERHEAD_BYTES);
         out.extend_from_slice(&nonce);
         out.extend_from_slice(content);
@@ -244,7 +244,7 @@ pub fn add_to_file(path: &Path, keys: &[EncryptionKey]) -> Result<bool, Error> {
     if all == before {
         return Ok(false);
     }
-    let mut text = FILE_HEAD.to_owned();
+    let mut text = FILE_HEADER.to_owned();
     for key in &all {
         text += &format!("{FORMAT} {} {}\n", key.id, BASE64.encode(key.bytes));
     }
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn the_file_keeps_earlier_keys() {
         let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join(FILE);
+        let path = dir.path().join(KEY_FILE_NAME);
         assert_eq!(read_file(&path).expect("none"), []);
         let [a, b] = [0, 1].map(|_| EncryptionKey::generate().expect("a key"));
         assert!(add_to_file(&path, std::slice::from_ref(&a)).expect("written"));

@@ -62,9 +62,9 @@ mod tests {
     fn keys_are_secret_even_after_a_crash() {
         let dir = tempfile::tempdir().expect("a directory");
         // Certificate and key have the same temporary file.
-        let (left, key) = (dir.path().join("ca.new"), dir.path().join("ca.key"));
-        std::fs::write(&left, "half a certificate").expect("written");
-        std::fs::set_permissions(&left, PermissionsExt::from_mode(0o644)).expect("set");
+        let (leftover, key) = (dir.path().join("ca.new"), dir.path().join("ca.key"));
+        std::fs::write(&leftover, "half a certificate").expect("written");
+        std::fs::set_permissions(&leftover, PermissionsExt::from_mode(0o644)).expect("set");
         write(&key, "secret", true).expect("written");
         let mode = std::fs::metadata(&key).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);

@@ -70,15 +70,19 @@ impl Pki {
     ///
     /// # Errors
     /// The files cannot be read or written.
-    pub fn identity(&self, name: &str, profile: &Profile) -> Result<Identity, Error> {
+    pub fn load_or_issue_identity(&self, name: &str, profile: &Profile) -> Result<Identity, Error> {
         self.load_or_issue(&self.ca, name, profile)
     }
 
-    /// As [`Pki::identity`], issued by the CA for connections between masters.
+    /// As [`Pki::load_or_issue_identity`], issued by the CA for connections between masters.
     ///
     /// # Errors
     /// The files cannot be read or written.
-    pub fn peer_identity(&self, name: &str, profile: &Profile) -> Result<Identity, Error> {
+    pub fn load_or_issue_peer_identity(
+        &self,
+        name: &str,
+        profile: &Profile,
+    ) -> Result<Identity, Error> {
         self.load_or_issue(&self.peer_ca, name, profile)
     }
 
@@ -88,7 +92,7 @@ impl Pki {
             self.dir.join(format!("{name}.key")),
             self.dir.join(format!("{name}.profile")),
         );
-        let expected = format!("{profile:?} by {}\n", ca.pin()?);
+        let expected = format!("{profile:?} by {}\n", ca.public_key_pin()?);
         if let (Some(cert_pem), Some(key_pem), Some(stored)) = (
             files::read(&cert_path)?,
             files::read(&key_path)?,
@@ -119,7 +123,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let first = Pki::load_or_create(dir.path()).expect("made");
         let profile = Profile::server("x", &["a".into()], &[]);
-        let id = first.identity("apiserver", &profile).expect("issued");
+        let id = first
+            .load_or_issue_identity("apiserver", &profile)
+            .expect("issued");
         let again = Pki::load_or_create(dir.path()).expect("loaded");
         assert_eq!(first.ca().cert_pem(), again.ca().cert_pem());
         assert_eq!(
@@ -128,14 +134,17 @@ mod tests {
         );
         assert_eq!(
             again
-                .identity("apiserver", &profile)
+                .load_or_issue_identity("apiserver", &profile)
                 .expect("kept")
                 .cert_pem,
             id.cert_pem
         );
         let more = Profile::server("x", &["a".into(), "b".into()], &[]);
         assert_ne!(
-            again.identity("apiserver", &more).expect("new").cert_pem,
+            again
+                .load_or_issue_identity("apiserver", &more)
+                .expect("new")
+                .cert_pem,
             id.cert_pem
         );
     }
@@ -145,10 +154,14 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let pki = Pki::load_or_create(dir.path()).expect("made");
         let profile = Profile::client("u", "g");
-        let issued = || pki.identity("admin", &profile).expect("issued").cert_pem;
+        let issued = || {
+            pki.load_or_issue_identity("admin", &profile)
+                .expect("issued")
+                .cert_pem
+        };
         let (first, now) = (issued(), jiff::Timestamp::now());
         assert_eq!(issued(), first);
-        let request = crate::rotation::request(&profile).expect("a request");
+        let request = crate::rotation::generate_request(&profile).expect("a request");
         let expires_in = |days: i64| {
             let policy = SigningPolicy {
                 usages: vec![Usage::ClientAuth],
@@ -171,18 +184,24 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let pki = Pki::load_or_create(dir.path()).expect("made");
         assert_ne!(
-            pki.ca().pin().expect("pin"),
-            pki.peer_ca().pin().expect("pin")
+            pki.ca().public_key_pin().expect("pin"),
+            pki.peer_ca().public_key_pin().expect("pin")
         );
         let at = |a: &str| Profile::peer("m1", &[a.parse().expect("an address")]);
-        let first = pki.peer_identity("peer", &at("192.0.2.1")).expect("issued");
-        let same = pki.peer_identity("peer", &at("192.0.2.1")).expect("kept");
-        let moved = pki.peer_identity("peer", &at("192.0.2.2")).expect("issued");
+        let first = pki
+            .load_or_issue_peer_identity("peer", &at("192.0.2.1"))
+            .expect("issued");
+        let same = pki
+            .load_or_issue_peer_identity("peer", &at("192.0.2.1"))
+            .expect("kept");
+        let moved = pki
+            .load_or_issue_peer_identity("peer", &at("192.0.2.2"))
+            .expect("issued");
         assert_eq!(first.cert_pem, same.cert_pem);
         assert_ne!(first.cert_pem, moved.cert_pem);
         // Connections between masters accept the certificates of masters, but not of nodes.
         let kubelet = pki
-            .identity("kubelet", &Profile::client("n", "system:nodes"))
+            .load_or_issue_identity("kubelet", &Profile::client("n", "system:nodes"))
             .expect("issued");
         assert!(crate::tls::is_client_certificate_of(
             &kubelet.cert_pem,

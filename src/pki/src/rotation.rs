@@ -27,7 +27,7 @@ impl Validity {
     ///
     /// # Errors
     /// The certificate is missing or cannot be parsed.
-    pub fn of(cert_pem: &str) -> Result<Validity, Error> {
+    pub fn from_pem(cert_pem: &str) -> Result<Validity, Error> {
         ca::with_certificate(cert_pem, Validity::from_parsed)
     }
 
@@ -62,7 +62,7 @@ pub fn renew_at(cert_pem: &str) -> Result<Timestamp, Error> {
     let digest = Sha256::digest(&tls::certificates(cert_pem)?[0]);
     let random = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
     Ok(renewal_time(
-        Validity::of(cert_pem)?,
+        Validity::from_pem(cert_pem)?,
         f64::from(random) / f64::from(u32::MAX),
     ))
 }
@@ -118,7 +118,7 @@ impl PendingIdentity {
 ///
 /// # Errors
 /// A name is not valid, or the key cannot be generated.
-pub fn request(profile: &Profile) -> Result<PendingIdentity, Error> {
+pub fn generate_request(profile: &Profile) -> Result<PendingIdentity, Error> {
     let create = || {
         let key = KeyPair::generate()?;
         let mut name = DistinguishedName::new();
@@ -177,7 +177,7 @@ mod tests {
                     at,
                     "restarts do not change it"
                 );
-                let validity = Validity::of(&cert_pem).expect("a validity");
+                let validity = Validity::from_pem(&cert_pem).expect("a validity");
                 assert!((renewal_time(validity, 0.0)..=renewal_time(validity, 1.0)).contains(&at));
                 at
             })
@@ -193,7 +193,7 @@ mod tests {
             &["192.0.2.1".parse().expect("an address")],
         );
         profile.organization = Some("system:nodes".into());
-        let pending = request(&profile).expect("a request");
+        let pending = generate_request(&profile).expect("a request");
         let read = csr::Pkcs10Request::from_pem(pending.request_pem.as_bytes()).expect("a request");
         assert_eq!(
             (read.common_name, read.organizations, read.dns_names),

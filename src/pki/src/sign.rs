@@ -85,7 +85,7 @@ impl Ca {
             what: "certificate signing request",
             why,
         };
-        let ca_not_after = Validity::of(self.cert_pem())?.not_after;
+        let ca_not_after = Validity::from_pem(self.cert_pem())?.not_after;
         if ca_not_after <= policy.not_before {
             return Err(Error::Parse {
                 what: "CA",
@@ -93,7 +93,7 @@ impl Ca {
             });
         }
         let mut params = self.template(policy, ca_not_after)?;
-        params.subject_alt_names = names(&request).map_err(issue)?;
+        params.subject_alt_names = subject_alt_names(&request).map_err(issue)?;
         let template = params
             .signed_by(self.issuer().key(), self.issuer())
             .map_err(issue)?;
@@ -106,7 +106,7 @@ impl Ca {
             .map_err(|e| malformed(e.to_string()))?;
         let info = &parsed.certification_request_info;
         let der = self
-            .sign_for(template.der(), info.subject.as_raw(), info.subject_pki.raw)
+            .sign_with_subject_and_key(template.der(), info.subject.as_raw(), info.subject_pki.raw)
             .map_err(issue)?;
         Ok(pem("CERTIFICATE", &der))
     }
@@ -149,7 +149,7 @@ impl Ca {
     }
 
     /// Replaces subject and key of the template and signs it again: rcgen supports neither all kinds of keys nor several organizations.
-    fn sign_for(
+    fn sign_with_subject_and_key(
         &self,
         template: &[u8],
         subject: &[u8],
@@ -193,7 +193,7 @@ impl Ca {
     }
 }
 
-fn names(request: &csr::Pkcs10Request) -> Result<Vec<SanType>, rcgen::Error> {
+fn subject_alt_names(request: &csr::Pkcs10Request) -> Result<Vec<SanType>, rcgen::Error> {
     let dns = request.dns_names.iter().map(|n| n.as_str().try_into());
     let emails = request.emails.iter().map(|n| n.as_str().try_into());
     let uris = request.uris.iter().map(|n| n.as_str().try_into());
@@ -222,7 +222,7 @@ mod tests {
     use rcgen::{DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P384_SHA384};
 
     use super::*;
-    use crate::rotation::request;
+    use crate::rotation::generate_request;
     use crate::{Profile, Subject, tls};
 
     fn policy(usages: &[Usage]) -> SigningPolicy {
@@ -237,8 +237,8 @@ mod tests {
     #[test]
     fn certificates_have_subject_and_key_of_the_request() {
         let ca = Ca::create("kubernetes").expect("a CA");
-        let pending =
-            request(&Profile::client("system:node:n1", "system:nodes")).expect("a request");
+        let pending = generate_request(&Profile::client("system:node:n1", "system:nodes"))
+            .expect("a request");
         let policy = policy(&[Usage::DigitalSignature, Usage::ClientAuth]);
         let cert_pem = ca
             .sign(pending.request_pem.as_bytes(), &policy)
@@ -248,10 +248,11 @@ mod tests {
         let subject = subject.expect("a subject");
         assert_eq!(subject.user, "system:node:n1");
         assert_eq!(subject.groups, ["system:nodes"]);
-        let validity = Validity::of(&cert_pem).expect("a validity");
+        let validity = Validity::from_pem(&cert_pem).expect("a validity");
         assert_eq!(validity.not_after.as_second(), policy.not_after.as_second());
         assert!(pending.complete(&cert_pem).is_ok());
-        let other = request(&Profile::client("system:node:n1", "system:nodes")).expect("a request");
+        let other = generate_request(&Profile::client("system:node:n1", "system:nodes"))
+            .expect("a request");
         assert!(
             other.clone().complete(&cert_pem).is_err(),
             "it has another key"
@@ -288,14 +289,14 @@ mod tests {
     #[test]
     fn certificates_expire_with_their_ca() {
         let ca = Ca::create("kubernetes").expect("a CA");
-        let pending = request(&Profile::client("u", "g")).expect("a request");
+        let pending = generate_request(&Profile::client("u", "g")).expect("a request");
         let mut policy = policy(&[Usage::ClientAuth]);
         policy.not_after = Timestamp::MAX;
         let cert_pem = ca
             .sign(pending.request_pem.as_bytes(), &policy)
             .expect("signed");
-        let ca_validity = Validity::of(ca.cert_pem()).expect("a validity");
-        let issued = Validity::of(&cert_pem).expect("a validity");
+        let ca_validity = Validity::from_pem(ca.cert_pem()).expect("a validity");
+        let issued = Validity::from_pem(&cert_pem).expect("a validity");
         assert_eq!(issued.not_after, ca_validity.not_after);
         policy.not_before = ca_validity.not_after;
         assert!(ca.sign(pending.request_pem.as_bytes(), &policy).is_err());

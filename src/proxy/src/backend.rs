@@ -42,7 +42,7 @@ pub trait Backend: Send + Sync + 'static {
     fn name(&self) -> &'static str;
 
     /// Whether the backend supports this scheduler, the algorithm that picks an endpoint for a connection. If not, it uses its default.
-    fn supports(&self, scheduler: Scheduler) -> bool;
+    fn supports_scheduler(&self, scheduler: Scheduler) -> bool;
 
     /// Programs the rules that reject packets to unknown Services. Services that are programmed already are kept.
     ///
@@ -65,7 +65,7 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// # Errors
     /// The kernel refused. The next call has to be [`Backend::replace`].
-    async fn change(&mut self, changes: &RouteChanges) -> Result<(), BackendError>;
+    async fn apply_changes(&mut self, changes: &RouteChanges) -> Result<(), BackendError>;
 
     /// Sets the load balancer addresses that are assigned to the node. The ports of the node's own components are not reachable on them.
     ///
@@ -80,7 +80,7 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// # Errors
     /// The kernel cannot be read.
-    async fn is_intact(&mut self) -> Result<bool, BackendError>;
+    async fn rules_exist(&mut self) -> Result<bool, BackendError>;
 
     /// Whether removed endpoints still have connections, so that [`Backend::drain`] has to be called.
     fn is_draining(&self) -> bool {

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
-use kontiki_base::{Backoff, DualStack, IpFamily, Tasks, chain, ip};
+use kontiki_base::{Backoff, DualStack, IpFamily, Tasks, error_chain, ip};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -63,7 +63,7 @@ impl FromStr for BgpPeer {
 
 /// The BGP identifier of a node: its IPv4 address, or else its IPv6 address folded to 32 bits (RFC 6286).
 fn router_id(node_ips: DualStack<IpAddr>) -> Ipv4Addr {
-    let address = ip::number(node_ips.get(IpFamily::V4).unwrap_or(node_ips.primary()));
+    let address = ip::to_integer(node_ips.get(IpFamily::V4).unwrap_or(node_ips.primary()));
     let folded = (0..4).fold(0, |id, word| id ^ (address >> (32 * word)) as u32);
     Ipv4Addr::from_bits(folded.max(1))
 }
@@ -85,7 +85,7 @@ pub(crate) fn start(
             let (token, addresses) = (token.clone(), addresses.clone());
             async move {
                 token
-                    .run_until_cancelled(keep_session(local, peer, addresses))
+                    .run_until_cancelled(run_session_with_retries(local, peer, addresses))
                     .await;
             }
         });
@@ -93,7 +93,7 @@ pub(crate) fn start(
 }
 
 /// Opens a new session after each failure.
-async fn keep_session(
+async fn run_session_with_retries(
     local: messages::LocalSpeaker,
     peer: BgpPeer,
     mut addresses: watch::Receiver<BTreeSet<IpAddr>>,
@@ -102,7 +102,7 @@ async fn keep_session(
     loop {
         let started = Instant::now();
         let error = session::run(local, peer, &mut addresses).await;
-        tracing::warn!(peer = %peer.address, error = chain(&error), "a BGP session has failed");
+        tracing::warn!(peer = %peer.address, error = error_chain(&error), "a BGP session has failed");
         if started.elapsed() > RETRY_DELAY_MAX {
             backoff.reset();
         }

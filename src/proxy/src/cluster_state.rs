@@ -40,7 +40,7 @@ impl ChangeRecorder {
     /// `triggered_at` is the time of the pod change that caused the Service's change, if it is known.
     fn record(&self, service: ServiceName, triggered_at: Option<Timestamp>) {
         self.health.record_queued();
-        self.metrics.queued_at(Timestamp::now());
+        self.metrics.set_last_queued_time(Timestamp::now());
         self.changes.add(service, triggered_at);
     }
 }
@@ -72,12 +72,12 @@ impl ClusterState {
         let event_recorder = recorder.clone();
         state.slices.add_event_handler(move |e| {
             event_recorder.metrics.endpoint_changes.inc();
-            slice_changed(&event_recorder, e);
+            on_slice_event(&event_recorder, e);
         });
         let services = state.services.clone();
         state
             .nodes
-            .add_event_handler(move |e| node_changed(&recorder, &services, e));
+            .add_event_handler(move |e| on_node_event(&recorder, &services, e));
         let all = Selection::default;
         let local_node = Selection {
             field_selector: format!("metadata.name={}", config.node_name),
@@ -96,7 +96,7 @@ fn trigger_time(slice: &EndpointSliceView) -> Option<Timestamp> {
     annotations.get(TRIGGER_TIME_ANNOTATION)?.parse().ok()
 }
 
-fn slice_changed(recorder: &ChangeRecorder, event: &Event<EndpointSliceView>) {
+fn on_slice_event(recorder: &ChangeRecorder, event: &Event<EndpointSliceView>) {
     let (old, new) = match event {
         Event::Added(new) => (None, Some(new)),
         Event::Updated { old, new } => (Some(old), Some(new)),
@@ -114,20 +114,20 @@ fn slice_changed(recorder: &ChangeRecorder, event: &Event<EndpointSliceView>) {
 }
 
 /// Endpoints depend on the zone of the node, and announcements on its exclusion from load balancers: a change affects all Services.
-fn node_changed(
+fn on_node_event(
     recorder: &ChangeRecorder,
     services: &Informer<ServiceView>,
     event: &Event<NodeView>,
 ) {
     let node = event.object();
-    let is_leaving = matches!(event, Event::Deleted(_))
+    let is_being_removed = matches!(event, Event::Deleted(_))
         || node.metadata.is_deleting()
         || node
             .spec
             .taints
             .iter()
             .any(|t| t.key == TO_BE_DELETED_TAINT);
-    recorder.health.node_is_eligible(!is_leaving);
+    recorder.health.set_node_eligible(!is_being_removed);
     let topology = |n: &NodeView| {
         (
             n.metadata.labels.get(ZONE_LABEL).cloned(),

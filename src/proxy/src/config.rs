@@ -81,7 +81,7 @@ pub struct ProxyConfig {
     /// TCP ports of the node's own components, such as the kubelet. Services cannot use them on addresses of the node.
     pub host_ports: Vec<u16>,
     /// Whether pods may connect to the cloud's metadata service.
-    pub metadata_access: bool,
+    pub allows_metadata_access: bool,
     /// The address of `/healthz` and `/livez`, if any.
     pub healthz_address: Option<SocketAddr>,
     /// The address of `/metrics`, if any.
@@ -102,7 +102,7 @@ impl ProxyConfig {
             families,
             local_vips: Vec::new(),
             host_ports: Vec::new(),
-            metadata_access: false,
+            allows_metadata_access: false,
             healthz_address: None,
             metrics_address: None,
             mode: ProxyMode::Auto,

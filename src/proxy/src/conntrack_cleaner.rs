@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use kontiki_host::{Conntrack, UdpFlow};
 use tokio::sync::mpsc;
 
@@ -31,7 +31,7 @@ impl ConntrackCleaner {
                     && !std::mem::replace(&mut is_logged, true)
                 {
                     tracing::warn!(
-                        error = chain(&e),
+                        error = error_chain(&e),
                         "UDP clients of removed endpoints have to wait for their flows to time out"
                     );
                 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use kontiki_base::{HasIpFamily, IpFamily, chain};
+use kontiki_base::{HasIpFamily, IpFamily, error_chain};
 use kontiki_host::HostNetwork;
 
 use crate::backend::Backend;
@@ -63,7 +63,7 @@ impl FamilyState {
     }
 
     /// Sets up the link of the Service addresses with exactly the addresses of this node and of its load balancers. Returns false on failure.
-    pub(crate) async fn ensure_link(&self) -> bool {
+    pub(crate) async fn ensure_service_interface(&self) -> bool {
         let (links, announced) = (&*self.host.links, self.load_balancer_ips.desired());
         let ips: BTreeSet<IpAddr> = self.local_vips.union(&announced).copied().collect();
         let update = async {
@@ -76,7 +76,7 @@ impl FamilyState {
         let result = update.await;
         if let Err(e) = &result {
             tracing::warn!(
-                error = chain(e),
+                error = error_chain(e),
                 "cannot set up the link of the service addresses"
             );
         }
@@ -93,12 +93,12 @@ impl FamilyState {
         // The rules come first, so that host ports are never reachable at the address.
         if let Err(e) = self.backend.set_load_balancer_ips(&ips).await {
             tracing::warn!(
-                error = chain(&e),
+                error = error_chain(&e),
                 "the addresses of load balancers are not assigned"
             );
             return;
         }
-        if !self.ensure_link().await {
+        if !self.ensure_service_interface().await {
             return;
         }
         let new = ips.difference(self.load_balancer_ips.assigned());
@@ -107,7 +107,7 @@ impl FamilyState {
             && let Err(e) = load_balancer_ips::announce(&self.host, self.range.node_ip, &new).await
         {
             tracing::warn!(
-                error = chain(&e),
+                error = error_chain(&e),
                 "the addresses of load balancers cannot be announced"
             );
         }

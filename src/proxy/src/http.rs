@@ -55,7 +55,7 @@ impl HttpResponse {
         }
     }
 
-    fn response(self) -> Response<Full<Bytes>> {
+    fn into_hyper_response(self) -> Response<Full<Bytes>> {
         let mut response = Response::new(Full::new(Bytes::from(self.body)));
         *response.status_mut() = self.status;
         let headers = response.headers_mut();
@@ -108,7 +108,7 @@ pub(crate) fn serve(
             };
             let (respond, token) = (respond.clone(), token.clone());
             let service = service_fn(move |request: Request<Incoming>| {
-                let response = respond(request.uri().path()).response();
+                let response = respond(request.uri().path()).into_hyper_response();
                 async move { Ok::<_, Infallible>(response) }
             });
             group.spawn_transient(name.clone(), async move {

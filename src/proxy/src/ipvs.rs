@@ -51,9 +51,9 @@ pub struct IpvsBackend {
     nftables: NftablesBackend,
     service_cidr: IpNet,
     /// The desired state of virtual services that still have connections to removed endpoints.
-    draining: BTreeMap<ServiceKey, Option<DesiredService>>,
+    draining_services: BTreeMap<ServiceKey, Option<DesiredService>>,
     /// Schedulers that the kernel does not support.
-    unsupported: BTreeSet<Scheduler>,
+    unsupported_schedulers: BTreeSet<Scheduler>,
 }
 
 impl std::fmt::Debug for IpvsBackend {
@@ -62,7 +62,7 @@ impl std::fmt::Debug for IpvsBackend {
     }
 }
 
-fn failed(action: &'static str) -> impl Fn(ipvs_rs::Error) -> BackendError {
+fn ipvs_error(action: &'static str) -> impl Fn(ipvs_rs::Error) -> BackendError {
     move |source| BackendError::Ipvs { action, source }
 }
 
@@ -87,14 +87,18 @@ impl IpvsBackend {
             sysctls,
             nftables,
             service_cidr,
-            draining: BTreeMap::new(),
-            unsupported: BTreeSet::new(),
+            draining_services: BTreeMap::new(),
+            unsupported_schedulers: BTreeSet::new(),
         }
     }
 
     /// The desired virtual service of a route. An unsupported scheduler is replaced by the default.
-    fn desired(&self, key: ServiceKey, route: &Arc<ServiceRoute>) -> Option<DesiredService> {
-        if !self.unsupported.contains(&route.scheduler) {
+    fn desired_service(
+        &self,
+        key: ServiceKey,
+        route: &Arc<ServiceRoute>,
+    ) -> Option<DesiredService> {
+        if !self.unsupported_schedulers.contains(&route.scheduler) {
             return table::desired(key, route);
         }
         let route = ServiceRoute {
@@ -112,16 +116,16 @@ impl IpvsBackend {
     ) -> Result<(), BackendError> {
         let mut commands = Vec::new();
         for (key, desired) in services {
-            let update = table::update(key, desired.as_ref(), current.get(&key));
+            let update = table::plan_update(key, desired.as_ref(), current.get(&key));
             let ServiceUpdate {
                 commands: service_commands,
                 is_draining,
             } = update;
             commands.extend(service_commands);
             if is_draining {
-                self.draining.insert(key, desired);
+                self.draining_services.insert(key, desired);
             } else {
-                self.draining.remove(&key);
+                self.draining_services.remove(&key);
             }
         }
         self.run(&commands).await
@@ -135,12 +139,12 @@ impl IpvsBackend {
             if let Some(Reason::MissingModule(module)) = failure.error.reason()
                 && let Some(Command::SetService(service)) = commands.get(failure.index)
                 && let Some(scheduler) = Scheduler::parse(service.scheduler.name())
-                && self.unsupported.insert(scheduler)
+                && self.unsupported_schedulers.insert(scheduler)
             {
                 tracing::warn!(%scheduler, module, "the kernel lacks an IPVS scheduler, rr is used instead");
             }
         }
-        Err(failed("change the services of IPVS")(
+        Err(ipvs_error("change the services of IPVS")(
             e.failures.remove(0).error,
         ))
     }
@@ -153,12 +157,12 @@ impl IpvsBackend {
         const ACTION: &str = "read a service of IPVS";
         let mut current = HashMap::new();
         for key in keys {
-            let service = self.ipvs.service(&key).await.map_err(failed(ACTION))?;
+            let service = self.ipvs.service(&key).await.map_err(ipvs_error(ACTION))?;
             if let Some(entry) = service {
                 let destinations = self.ipvs.destinations(&key).await;
                 let current_service = CurrentService {
                     service: entry.service,
-                    destinations: destinations.map_err(failed(ACTION))?,
+                    destinations: destinations.map_err(ipvs_error(ACTION))?,
                 };
                 current.insert(key, current_service);
             }
@@ -182,8 +186,8 @@ impl Backend for IpvsBackend {
         "ipvs"
     }
 
-    fn supports(&self, scheduler: Scheduler) -> bool {
-        !self.unsupported.contains(&scheduler)
+    fn supports_scheduler(&self, scheduler: Scheduler) -> bool {
+        !self.unsupported_schedulers.contains(&scheduler)
     }
 
     async fn prepare(&mut self) -> Result<(), BackendError> {
@@ -192,7 +196,7 @@ impl Backend for IpvsBackend {
         }
         let timeouts = Command::SetTimeouts(self.timeouts());
         let result = self.ipvs.run(&timeouts).await;
-        result.map_err(failed("set the timeouts of IPVS"))?;
+        result.map_err(ipvs_error("set the timeouts of IPVS"))?;
         self.nftables.prepare().await
     }
 
@@ -202,7 +206,7 @@ impl Backend for IpvsBackend {
         load_balancer_ips: &BTreeSet<IpAddr>,
     ) -> Result<(), BackendError> {
         let virtual_services = self.ipvs.table().await;
-        let virtual_services = virtual_services.map_err(failed("read the services of IPVS"))?;
+        let virtual_services = virtual_services.map_err(ipvs_error("read the services of IPVS"))?;
         let cluster_services = virtual_services
             .into_iter()
             .filter(|(entry, _)| is_cluster_service(&entry.service.key, self.service_cidr));
@@ -221,50 +225,52 @@ impl Backend for IpvsBackend {
         let mut services: BTreeMap<ServiceKey, Option<DesiredService>> =
             current.keys().map(|key| (*key, None)).collect();
         for (frontend, route) in plan.routes().filter(|(_, r)| is_balanced_by_ipvs(r)) {
-            if let Some(key) = table::key(frontend) {
-                services.insert(key, self.desired(key, route));
+            if let Some(key) = table::service_key(frontend) {
+                services.insert(key, self.desired_service(key, route));
             }
         }
-        self.draining.clear();
+        self.draining_services.clear();
         let routes = plan.routes().map(|(_, route)| &**route);
         self.nftables.add_hairpin(routes).await?;
         self.apply(services.into_iter().collect(), &current).await?;
         self.nftables.replace(plan, load_balancer_ips).await
     }
 
-    async fn change(&mut self, changes: &RouteChanges) -> Result<(), BackendError> {
+    async fn apply_changes(&mut self, changes: &RouteChanges) -> Result<(), BackendError> {
         let affected = changes.iter().filter(|(_, change)| {
             let routes = [&change.old, &change.new];
             routes.into_iter().flatten().any(|r| is_balanced_by_ipvs(r))
         });
         let services: Vec<(ServiceKey, Option<DesiredService>)> = affected
             .filter_map(|(frontend, change)| {
-                let key = table::key(frontend)?;
+                let key = table::service_key(frontend)?;
                 let route = change.new.as_ref().filter(|r| is_balanced_by_ipvs(r));
-                Some((key, route.and_then(|r| self.desired(key, r))))
+                Some((key, route.and_then(|r| self.desired_service(key, r))))
             })
             .collect();
         let current = self.read(services.iter().map(|(key, _)| *key)).await?;
         let routes = changes.values().filter_map(|change| change.new.as_deref());
         self.nftables.add_hairpin(routes).await?;
         self.apply(services, &current).await?;
-        self.nftables.change(changes).await
+        self.nftables.apply_changes(changes).await
     }
 
     async fn set_load_balancer_ips(&mut self, ips: &BTreeSet<IpAddr>) -> Result<(), BackendError> {
         self.nftables.set_load_balancer_ips(ips).await
     }
 
-    async fn is_intact(&mut self) -> Result<bool, BackendError> {
-        self.nftables.is_intact().await
+    async fn rules_exist(&mut self) -> Result<bool, BackendError> {
+        self.nftables.rules_exist().await
     }
 
     fn is_draining(&self) -> bool {
-        !self.draining.is_empty()
+        !self.draining_services.is_empty()
     }
 
     async fn drain(&mut self) -> Result<(), BackendError> {
-        let services: Vec<_> = std::mem::take(&mut self.draining).into_iter().collect();
+        let services: Vec<_> = std::mem::take(&mut self.draining_services)
+            .into_iter()
+            .collect();
         let current = self.read(services.iter().map(|(key, _)| *key)).await?;
         self.apply(services, &current).await
     }
@@ -280,13 +286,13 @@ pub(crate) async fn cleanup(service_cidr: IpNet) -> Result<(), BackendError> {
         return Ok(());
     }
     const ACTION: &str = "remove the services of IPVS";
-    let ipvs = Ipvs::connect().await.map_err(failed(ACTION))?;
-    let virtual_services = ipvs.services().await.map_err(failed(ACTION))?;
+    let ipvs = Ipvs::connect().await.map_err(ipvs_error(ACTION))?;
+    let virtual_services = ipvs.services().await.map_err(ipvs_error(ACTION))?;
     let keys = virtual_services.iter().map(|entry| entry.service.key);
     let cluster_services = keys.filter(|key| is_cluster_service(key, service_cidr));
     let commands: Vec<Command> = cluster_services.map(Command::RemoveService).collect();
     let result = ipvs.run_all(&commands).await;
-    result.map_err(|mut e| failed(ACTION)(e.failures.remove(0).error))
+    result.map_err(|mut e| ipvs_error(ACTION)(e.failures.remove(0).error))
 }
 
 #[cfg(test)]

@@ -23,16 +23,16 @@ pub(crate) struct ProxyMetrics {
     /// The duration of all kernel updates.
     pub(crate) sync_seconds: Histogram,
     /// The duration of full updates, which program all Services.
-    pub(crate) full_seconds: Histogram,
+    pub(crate) full_sync_seconds: Histogram,
     /// The duration of partial updates, which program only changed Services.
-    pub(crate) partial_seconds: Histogram,
-    pub(crate) programming_seconds: Histogram,
+    pub(crate) partial_sync_seconds: Histogram,
+    pub(crate) network_programming_seconds: Histogram,
     pub(crate) failures: Counter,
     pub(crate) service_changes: Counter,
     pub(crate) endpoint_changes: Counter,
     pub(crate) stale_flows: Counter,
-    queued: Gauge,
-    synced: Gauge,
+    last_queued: Gauge,
+    last_synced: Gauge,
     no_local_endpoints: Family<[(&'static str, &'static str); 2], Gauge>,
     /// The responses of `/healthz` and of `/livez`.
     health_responses: [Family<[(&'static str, String); 1], Counter>; 2],
@@ -71,17 +71,17 @@ impl ProxyMetrics {
                 "Time to program changes.",
                 sync_histogram,
             ),
-            full_seconds: histogram(
+            full_sync_seconds: histogram(
                 "kubeproxy_sync_full_proxy_rules_duration_seconds",
                 "Time to program all services.",
                 sync_histogram,
             ),
-            partial_seconds: histogram(
+            partial_sync_seconds: histogram(
                 "kubeproxy_sync_partial_proxy_rules_duration_seconds",
                 "Time to program the services that changed.",
                 sync_histogram,
             ),
-            programming_seconds: histogram(
+            network_programming_seconds: histogram(
                 "kubeproxy_network_programming_duration_seconds",
                 "Time from the change of a pod to the update of the rules.",
                 programming_histogram,
@@ -102,11 +102,11 @@ impl ProxyMetrics {
                 "kubeproxy_conntrack_reconciler_deleted_entries",
                 "UDP flows that were deleted because their endpoint was removed.",
             ),
-            queued: gauge(
+            last_queued: gauge(
                 "kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds",
                 "Time of the last change that has to be programmed.",
             ),
-            synced: gauge(
+            last_synced: gauge(
                 "kubeproxy_sync_proxy_rules_last_timestamp_seconds",
                 "Time of the last successful update.",
             ),
@@ -132,12 +132,12 @@ impl ProxyMetrics {
         self.backend.get_or_create(&[("backend", name)]).set(1);
     }
 
-    pub(crate) fn queued_at(&self, now: Timestamp) {
-        self.queued.set(now.as_second());
+    pub(crate) fn set_last_queued_time(&self, now: Timestamp) {
+        self.last_queued.set(now.as_second());
     }
 
-    pub(crate) fn synced_at(&self, now: Timestamp) {
-        self.synced.set(now.as_second());
+    pub(crate) fn set_last_sync_time(&self, now: Timestamp) {
+        self.last_synced.set(now.as_second());
     }
 
     /// Counts a response of `/healthz`, or else of `/livez`.
@@ -149,7 +149,7 @@ impl ProxyMetrics {
     /// Resets the number of frontends that drop packets to 0, before the first routes are computed.
     pub(crate) fn reset_no_local_endpoints_gauge(&self, family: IpFamily) {
         for policy in ["internal", "external"] {
-            self.dropping(family, policy).set(0);
+            self.no_local_endpoints_gauge(family, policy).set(0);
         }
     }
 
@@ -157,21 +157,22 @@ impl ProxyMetrics {
     pub(crate) fn update_no_local_endpoints_gauge(&self, family: IpFamily, changes: &RouteChanges) {
         let drops = |route: &Option<Arc<ServiceRoute>>| {
             let route = route.as_ref();
-            let internal = route.is_some_and(|r| r.internal && r.target == Target::Drop);
+            let internal =
+                route.is_some_and(|r| r.is_cluster_ip_in_range && r.target == Target::Drop);
             let external = route.is_some_and(|r| r.external_target == Some(Target::Drop));
             [("internal", internal), ("external", external)]
         };
         for change in changes.values() {
             for (policy, _) in drops(&change.old).iter().filter(|(_, d)| *d) {
-                self.dropping(family, policy).dec();
+                self.no_local_endpoints_gauge(family, policy).dec();
             }
             for (policy, _) in drops(&change.new).iter().filter(|(_, d)| *d) {
-                self.dropping(family, policy).inc();
+                self.no_local_endpoints_gauge(family, policy).inc();
             }
         }
     }
 
-    fn dropping(&self, family: IpFamily, policy: &'static str) -> Gauge {
+    fn no_local_endpoints_gauge(&self, family: IpFamily, policy: &'static str) -> Gauge {
         let labels = [("traffic_policy", policy), (IP_FAMILY, family.name())];
         self.no_local_endpoints.get_or_create(&labels).clone()
     }

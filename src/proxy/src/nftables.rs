@@ -22,19 +22,19 @@ use crate::plan::{Endpoint, ProxyPlan, RouteChanges, Scheduler, ServiceRoute, Ta
 use crate::service_interface::LocalVip;
 
 mod affinity;
-mod base;
+mod cloud_metadata;
 mod elements;
 mod endpoint_chain;
-mod metadata;
 mod script;
+mod static_rules;
 
 use affinity::AffinityRules;
-use elements::Elements;
+use elements::FrontendElements;
 use endpoint_chain::EndpointChain;
 use script::{NftScript, TableUpdate};
 
 /// The name of the table.
-const NAME: &str = "kontiki-proxy";
+const TABLE_NAME: &str = "kontiki-proxy";
 
 /// The configuration of the rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl NftablesConfig {
     }
 
     /// The family in the syntax of nft: `ip` or `ip6`.
-    fn ip(&self) -> &'static str {
+    fn nft_family(&self) -> &'static str {
         nft::family_name(self.family())
     }
 
@@ -91,7 +91,7 @@ impl NftablesConfig {
 /// IPVS keeps the affinity for minutes after its timeout.
 pub(crate) fn is_balanced_by_ipvs(route: &ServiceRoute) -> bool {
     let has_affinity = route.affinity_seconds.is_some() && route.scheduler == Scheduler::Default;
-    route.internal && !has_affinity && matches!(route.target, Target::Endpoints(_))
+    route.is_cluster_ip_in_range && !has_affinity && matches!(route.target, Target::Endpoints(_))
 }
 
 /// The nftables backend.
@@ -138,17 +138,17 @@ impl NftablesBackend {
         &self,
         routes: impl Iterator<Item = &ServiceRoute>,
     ) -> Result<(), BackendError> {
-        let ips: BTreeSet<IpAddr> = routes.flat_map(local_ips).collect();
+        let ips: BTreeSet<IpAddr> = routes.flat_map(local_endpoint_ips).collect();
         let new = ips
             .into_iter()
             .filter(|ip| !self.local_endpoints.contains_key(ip));
-        let new: Vec<Element> = new.map(hairpin).collect();
+        let new: Vec<Element> = new.map(hairpin_element).collect();
         if new.is_empty() {
             return Ok(());
         }
         let result = self
             .nft
-            .elements(self.config.family(), NAME, &[], &new)
+            .change_elements(self.config.family(), TABLE_NAME, &[], &new)
             .await;
         result.map_err(|source| BackendError::Nft {
             action: "add hairpin masquerading",
@@ -157,7 +157,12 @@ impl NftablesBackend {
     }
 
     /// Updates the counts for an added or removed route.
-    fn count(&mut self, elements: &Elements, route: &ServiceRoute, is_added: bool) {
+    fn update_reference_counts(
+        &mut self,
+        elements: &FrontendElements,
+        route: &ServiceRoute,
+        is_added: bool,
+    ) {
         fn step(count: &mut usize, is_added: bool) {
             *count = if is_added { *count + 1 } else { *count - 1 };
         }
@@ -167,31 +172,31 @@ impl NftablesBackend {
                 is_added,
             );
         }
-        for ip in local_ips(route) {
+        for ip in local_endpoint_ips(route) {
             step(self.local_endpoints.entry(ip).or_default(), is_added);
         }
     }
 
     /// Computes the update for changes, and updates the counts.
-    fn update(&mut self, changes: &RouteChanges) -> TableUpdate {
+    fn plan_update(&mut self, changes: &RouteChanges) -> TableUpdate {
         let mut update = TableUpdate::new(self.config.family());
         let existing: BTreeSet<EndpointChain> = self.endpoint_chains.keys().copied().collect();
         let mut were_used: BTreeMap<IpAddr, bool> = BTreeMap::new();
         let (mut delete, mut add) = (BTreeSet::new(), BTreeSet::new());
         for (frontend, change) in changes {
-            let mut old_and_new = [Elements::default(), Elements::default()];
+            let mut old_and_new = [FrontendElements::default(), FrontendElements::default()];
             let mut affinity = [AffinityRules::default(), AffinityRules::default()];
             // The old route is removed, and the new one is added.
             let routes = [(&change.old, false), (&change.new, true)];
             for (i, (route, is_added)) in routes.into_iter().enumerate() {
                 let Some(route) = route else { continue };
-                for ip in local_ips(route) {
+                for ip in local_endpoint_ips(route) {
                     let is_used = self.local_endpoints.get(&ip).is_some_and(|n| *n > 0);
                     were_used.entry(ip).or_insert(is_used);
                 }
-                old_and_new[i] = elements::elements(&self.config, frontend, route);
+                old_and_new[i] = elements::frontend_elements(&self.config, frontend, route);
                 affinity[i] = affinity::rules(&self.config, frontend, route);
-                self.count(&old_and_new[i], route, is_added);
+                self.update_reference_counts(&old_and_new[i], route, is_added);
             }
             let [old, new] = old_and_new.map(|e| e.all);
             delete.extend(old.difference(&new).cloned());
@@ -204,13 +209,14 @@ impl NftablesBackend {
                 was_used,
                 self.local_endpoints.get(&ip).is_some_and(|n| *n > 0),
             ) {
-                (false, true) => drop(add.insert(hairpin(ip))),
-                (true, false) => drop(delete.insert(hairpin(ip))),
+                (false, true) => drop(add.insert(hairpin_element(ip))),
+                (true, false) => drop(delete.insert(hairpin_element(ip))),
                 _ => {}
             }
         }
         self.local_endpoints.retain(|_, n| *n > 0);
-        (update.delete, update.add) = (delete.into_iter().collect(), add.into_iter().collect());
+        (update.deleted_elements, update.added_elements) =
+            (delete.into_iter().collect(), add.into_iter().collect());
         self.change_endpoint_chains(&existing, &mut update);
         update
     }
@@ -226,17 +232,17 @@ impl NftablesBackend {
         let mut has_added_chains = false;
         for endpoint_chain in missing {
             has_added_chains = true;
-            add_endpoint_chain(&self.config, endpoint_chain, &mut update.before);
+            add_endpoint_chain(&self.config, endpoint_chain, &mut update.before_elements);
         }
         if has_added_chains {
             let unused = self.endpoint_chains.iter().filter(|(_, n)| **n == 0);
             for (endpoint_chain, _) in unused {
                 update
-                    .after
-                    .command("flush", "chain", &endpoint_chain.to_string());
+                    .after_elements
+                    .push_command("flush", "chain", &endpoint_chain.to_string());
                 update
-                    .after
-                    .command("delete", "chain", &endpoint_chain.to_string());
+                    .after_elements
+                    .push_command("delete", "chain", &endpoint_chain.to_string());
             }
             self.endpoint_chains.retain(|_, n| *n > 0);
         }
@@ -244,24 +250,28 @@ impl NftablesBackend {
 
     /// The names of chains and sets in the table; `None` if the table does not exist or has another layout. It is then created in the same
     /// transaction that fills it.
-    async fn existing(&self) -> Result<Option<TableObjectNames>, BackendError> {
+    async fn existing_object_names(&self) -> Result<Option<TableObjectNames>, BackendError> {
         let names = self
             .nft
-            .names(self.config.ip(), NAME)
+            .object_names(self.config.nft_family(), TABLE_NAME)
             .await
-            .map_err(cannot_read)?;
-        let layout = base::layout_chain(&self.config);
+            .map_err(read_error)?;
+        let layout = static_rules::layout_version_chain(&self.config);
         Ok(names.filter(|n| n.chains.contains(layout)))
     }
 
     /// The transaction that replaces the content of the table with this plan.
-    fn replacement(&mut self, plan: &ProxyPlan, existing: Option<&TableObjectNames>) -> NftScript {
+    fn replacement_script(
+        &mut self,
+        plan: &ProxyPlan,
+        existing: Option<&TableObjectNames>,
+    ) -> NftScript {
         let mut out = NftScript::new(self.config.family());
-        base::write(&self.config, existing.is_none(), &mut out);
-        for set in base::element_sets(&self.config) {
-            out.command("flush", set.kind, set.name);
+        static_rules::write(&self.config, existing.is_none(), &mut out);
+        for set in static_rules::element_sets(&self.config) {
+            out.push_command("flush", set.kind, set.name);
         }
-        let static_names = base::names(&self.config);
+        let static_names = static_rules::static_object_names(&self.config);
         let is_dynamic = |n: &&String| !static_names.contains(n.as_str());
         let old_chains: Vec<&String> = existing
             .iter()
@@ -269,7 +279,7 @@ impl NftablesBackend {
             .filter(is_dynamic)
             .collect();
         for name in &old_chains {
-            out.command("flush", "chain", name);
+            out.push_command("flush", "chain", name);
         }
 
         self.endpoint_chains.clear();
@@ -277,15 +287,20 @@ impl NftablesBackend {
         let mut all_elements = Vec::new();
         let mut affinity = AffinityRules::default();
         for (frontend, route) in plan.routes() {
-            let elements = elements::elements(&self.config, frontend, route);
-            self.count(&elements, route, true);
+            let elements = elements::frontend_elements(&self.config, frontend, route);
+            self.update_reference_counts(&elements, route, true);
             all_elements.extend(elements.all);
             let rules = affinity::rules(&self.config, frontend, route);
             affinity.chains.extend(rules.chains);
             affinity.sets.extend(rules.sets);
         }
-        all_elements.extend(self.local_endpoints.keys().copied().map(hairpin));
-        all_elements.extend(self.load_balancer_ips.iter().copied().map(load_balancer_ip));
+        all_elements.extend(self.local_endpoints.keys().copied().map(hairpin_element));
+        all_elements.extend(
+            self.load_balancer_ips
+                .iter()
+                .copied()
+                .map(load_balancer_ip_element),
+        );
         all_elements.sort_unstable();
         let mut names: BTreeSet<String> = affinity.chains.keys().cloned().collect();
         for endpoint_chain in self.endpoint_chains.keys() {
@@ -293,21 +308,21 @@ impl NftablesBackend {
             add_endpoint_chain(&self.config, *endpoint_chain, &mut out);
         }
         add_affinity(&affinity, &mut out);
-        out.elements(&all_elements);
+        out.add_elements(&all_elements);
 
         for name in old_chains.iter().filter(|n| !names.contains(**n)) {
-            out.command("delete", "chain", name);
+            out.push_command("delete", "chain", name);
         }
         // Sets that are still used keep their elements, which record the session affinity of clients.
         let old_sets = existing.iter().flat_map(|n| &n.sets).filter(is_dynamic);
         for name in old_sets.filter(|n| !affinity.sets.contains_key(*n)) {
-            out.command("delete", "set", name);
+            out.push_command("delete", "set", name);
         }
         out
     }
 }
 
-fn cannot_read(source: NftError) -> BackendError {
+fn read_error(source: NftError) -> BackendError {
     BackendError::Nft {
         action: "read the table of the service proxy",
         source,
@@ -315,22 +330,22 @@ fn cannot_read(source: NftError) -> BackendError {
 }
 
 /// The addresses of the local endpoints of a route.
-fn local_ips(route: &ServiceRoute) -> BTreeSet<IpAddr> {
+fn local_endpoint_ips(route: &ServiceRoute) -> BTreeSet<IpAddr> {
     let local = route.endpoints().filter(|e| e.local);
     local.map(|e| e.ip).collect()
 }
 
-fn hairpin(ip: IpAddr) -> Element {
+fn hairpin_element(ip: IpAddr) -> Element {
     Element {
-        set: base::HAIRPIN.into(),
+        set: static_rules::HAIRPIN.into(),
         key: vec![Field::Ip(ip), Field::Ip(ip)],
         value: Value::None,
     }
 }
 
-fn load_balancer_ip(ip: IpAddr) -> Element {
+fn load_balancer_ip_element(ip: IpAddr) -> Element {
     Element {
-        set: base::ASSIGNED_LB_IPS.into(),
+        set: static_rules::ASSIGNED_LB_IPS.into(),
         key: vec![Field::Ip(ip)],
         value: Value::None,
     }
@@ -338,19 +353,19 @@ fn load_balancer_ip(ip: IpAddr) -> Element {
 
 fn add_endpoint_chain(config: &NftablesConfig, endpoint_chain: EndpointChain, out: &mut NftScript) {
     let name = endpoint_chain.to_string();
-    out.command("add", "chain", &name);
-    out.rules(&name, &endpoint_chain.rules(config));
+    out.push_command("add", "chain", &name);
+    out.add_rules(&name, &endpoint_chain.rules(config));
 }
 
 fn add_affinity(new: &AffinityRules, out: &mut NftScript) {
     for (name, declaration) in &new.sets {
-        out.command("add", "set", &format!("{name} {declaration}"));
+        out.push_command("add", "set", &format!("{name} {declaration}"));
     }
     for name in new.chains.keys() {
-        out.command("add", "chain", name);
+        out.push_command("add", "chain", name);
     }
     for (name, rules) in &new.chains {
-        out.rules(name, rules);
+        out.add_rules(name, rules);
     }
 }
 
@@ -372,18 +387,18 @@ fn change_affinity(old: &AffinityRules, new: &AffinityRules, update: &mut TableU
         .keys()
         .filter(|n| old.chains.contains_key(*n))
     {
-        update.before.command("flush", "chain", name);
+        update.before_elements.push_command("flush", "chain", name);
     }
-    add_affinity(&changed_rules, &mut update.before);
+    add_affinity(&changed_rules, &mut update.before_elements);
     let removed = old.chains.keys().filter(|n| !new.chains.contains_key(*n));
     let removed: Vec<&String> = removed.collect();
     for verb in ["flush", "delete"] {
         for name in &removed {
-            update.after.command(verb, "chain", name);
+            update.after_elements.push_command(verb, "chain", name);
         }
     }
     for name in old.sets.keys().filter(|n| !new.sets.contains_key(*n)) {
-        update.after.command("delete", "set", name);
+        update.after_elements.push_command("delete", "set", name);
     }
 }
 
@@ -393,14 +408,14 @@ impl Backend for NftablesBackend {
         "nftables"
     }
 
-    fn supports(&self, scheduler: Scheduler) -> bool {
+    fn supports_scheduler(&self, scheduler: Scheduler) -> bool {
         endpoint_chain::supports(scheduler)
     }
 
     async fn prepare(&mut self) -> Result<(), BackendError> {
-        let exists = self.is_intact().await?;
+        let exists = self.rules_exist().await?;
         let mut script = NftScript::new(self.config.family());
-        base::write(&self.config, !exists, &mut script);
+        static_rules::write(&self.config, !exists, &mut script);
         self.run("put the service proxy's base rules in place", &script)
             .await
     }
@@ -411,38 +426,46 @@ impl Backend for NftablesBackend {
         load_balancer_ips: &BTreeSet<IpAddr>,
     ) -> Result<(), BackendError> {
         self.load_balancer_ips.clone_from(load_balancer_ips);
-        let existing = self.existing().await?;
-        let script = self.replacement(plan, existing.as_ref());
+        let existing = self.existing_object_names().await?;
+        let script = self.replacement_script(plan, existing.as_ref());
         self.run("program all services", &script).await
     }
 
-    async fn change(&mut self, changes: &RouteChanges) -> Result<(), BackendError> {
+    async fn apply_changes(&mut self, changes: &RouteChanges) -> Result<(), BackendError> {
         const ACTION: &str = "program the changed services";
-        let update = self.update(changes);
-        self.run(ACTION, &update.before).await?;
-        if !(update.delete.is_empty() && update.add.is_empty()) {
+        let update = self.plan_update(changes);
+        self.run(ACTION, &update.before_elements).await?;
+        if !(update.deleted_elements.is_empty() && update.added_elements.is_empty()) {
             let result = self
                 .nft
-                .elements(self.config.family(), NAME, &update.delete, &update.add)
+                .change_elements(
+                    self.config.family(),
+                    TABLE_NAME,
+                    &update.deleted_elements,
+                    &update.added_elements,
+                )
                 .await;
             result.map_err(|source| BackendError::Nft {
                 action: ACTION,
                 source,
             })?;
         }
-        self.run(ACTION, &update.after).await
+        self.run(ACTION, &update.after_elements).await
     }
 
     async fn set_load_balancer_ips(&mut self, ips: &BTreeSet<IpAddr>) -> Result<(), BackendError> {
         let elements = |ips: Vec<&IpAddr>| -> Vec<Element> {
-            ips.into_iter().copied().map(load_balancer_ip).collect()
+            ips.into_iter()
+                .copied()
+                .map(load_balancer_ip_element)
+                .collect()
         };
         let removed = elements(self.load_balancer_ips.difference(ips).collect());
         let added = elements(ips.difference(&self.load_balancer_ips).collect());
         if !(removed.is_empty() && added.is_empty()) {
             let result = self
                 .nft
-                .elements(self.config.family(), NAME, &removed, &added)
+                .change_elements(self.config.family(), TABLE_NAME, &removed, &added)
                 .await;
             result.map_err(|source| BackendError::Nft {
                 action: "update the addresses of load balancers",
@@ -453,10 +476,13 @@ impl Backend for NftablesBackend {
         Ok(())
     }
 
-    async fn is_intact(&mut self) -> Result<bool, BackendError> {
-        let layout = base::layout_chain(&self.config);
-        let found = self.nft.has_chain(self.config.ip(), NAME, layout).await;
-        found.map_err(cannot_read)
+    async fn rules_exist(&mut self) -> Result<bool, BackendError> {
+        let layout = static_rules::layout_version_chain(&self.config);
+        let found = self
+            .nft
+            .has_chain(self.config.nft_family(), TABLE_NAME, layout)
+            .await;
+        found.map_err(read_error)
     }
 }
 
@@ -465,9 +491,9 @@ impl Backend for NftablesBackend {
 /// # Errors
 /// nftables failed.
 pub async fn cleanup(nft: &dyn Nft) -> Result<(), BackendError> {
-    let [v4, v6] = IpFamily::ALL.map(|family| nft::table(family, NAME));
+    let [v4, v6] = IpFamily::ALL.map(|family| nft::qualified_table_name(family, TABLE_NAME));
     let result = nft
-        .delete_tables(&[&v4, &v6, base::ARP_TABLE, metadata::TABLE])
+        .delete_tables(&[&v4, &v6, static_rules::ARP_TABLE, cloud_metadata::TABLE])
         .await;
     result.map_err(|source| BackendError::Nft {
         action: "remove the table of the service proxy",

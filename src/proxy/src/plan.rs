@@ -12,17 +12,17 @@ pub use kontiki_host::Protocol;
 
 pub use crate::service_name::ServiceName;
 
-mod claims;
+mod conflicts;
 mod endpoints;
 mod scheduler;
 mod service;
 
-pub use claims::{ProxyPlan, RouteChange, RouteChanges};
+pub use conflicts::{ProxyPlan, RouteChange, RouteChanges};
 pub use scheduler::{SCHEDULER_ANNOTATION, Scheduler};
 pub use service::{HealthCheck, NodeTopology, ServicePlan, service};
 
 /// Whether an address stands for the node itself or for a whole network, or is an IPv4 address in the notation of IPv6.
-fn is_special(ip: IpAddr) -> bool {
+fn is_special_address(ip: IpAddr) -> bool {
     ip.is_unspecified()
         || ip.is_loopback()
         || ip.is_multicast()
@@ -88,7 +88,7 @@ impl Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Masquerade {
     /// Connections from clients outside the pod range.
-    External,
+    NonPodClients,
     /// All connections.
     All,
 }
@@ -99,7 +99,7 @@ pub struct ServiceRoute {
     /// The Service that the route belongs to.
     pub service: Arc<ServiceName>,
     /// Whether the frontend is a cluster IP of the node's Service range. Other Services cannot claim it.
-    pub internal: bool,
+    pub is_cluster_ip_in_range: bool,
     /// The target of the packets.
     pub target: Target,
     /// Which packets get the node's address as their source.
@@ -108,7 +108,7 @@ pub struct ServiceRoute {
     /// `target`.
     pub external_target: Option<Target>,
     /// The source ranges that may connect; empty for all.
-    pub sources: Vec<IpNet>,
+    pub source_ranges: Vec<IpNet>,
     /// The timeout of session affinity; `None` without affinity.
     pub affinity_seconds: Option<u32>,
     /// How an endpoint is chosen.
@@ -124,11 +124,11 @@ impl ServiceRoute {
     pub(crate) fn with_target(target: Target) -> ServiceRoute {
         ServiceRoute {
             service: Arc::new(ServiceName::default()),
-            internal: true,
+            is_cluster_ip_in_range: true,
             target,
-            masquerade: Masquerade::External,
+            masquerade: Masquerade::NonPodClients,
             external_target: None,
-            sources: Vec::new(),
+            source_ranges: Vec::new(),
             affinity_seconds: None,
             scheduler: Scheduler::Default,
             cluster_address: None,

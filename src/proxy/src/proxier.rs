@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::ZONE_LABEL;
-use kontiki_base::{Backoff, chain};
+use kontiki_base::{Backoff, error_chain};
 use kontiki_host::HostNetwork;
 use kontiki_reconcile::{EventRecorder, ObjectRef};
 use tokio::sync::watch;
@@ -69,7 +69,7 @@ impl Proxier {
         }
         let changed = self.state.changes.take();
         self.update_plan(&changed).await;
-        self.replace_all().await;
+        self.full_sync_with_retries().await;
         let (mut last_drain, mut last_check) = (Instant::now(), Instant::now());
         loop {
             let last_sync = Instant::now();
@@ -80,14 +80,14 @@ impl Proxier {
             let changed = self.state.changes.changed();
             if tokio::time::timeout_at(next, changed).await.is_ok() {
                 tokio::time::sleep_until(last_sync + self.config.sync_interval_min).await;
-                self.sync().await;
+                self.partial_sync().await;
             }
             if self.is_draining() && last_drain.elapsed() >= DRAIN_INTERVAL {
                 self.drain().await;
                 last_drain = Instant::now();
             }
             if last_check.elapsed() >= CHECK_INTERVAL {
-                self.check().await;
+                self.repair().await;
                 last_check = Instant::now();
             }
         }
@@ -104,7 +104,7 @@ impl Proxier {
         }
         if let Err(e) = result {
             self.sync_failed(&e);
-            self.replace_all().await;
+            self.full_sync_with_retries().await;
         }
     }
 
@@ -118,7 +118,7 @@ impl Proxier {
         let topology = |family_state: &FamilyState| NodeTopology {
             node_name: self.config.node_name.clone(),
             zone: zone.clone(),
-            is_excluded,
+            is_excluded_from_load_balancers: is_excluded,
             uses_bgp: self.config.uses_bgp(family_state.family()),
             service_cidr: family_state.range.cidr,
         };
@@ -139,18 +139,21 @@ impl Proxier {
                 family_state
                     .load_balancer_ips
                     .set_service(name, planned.announced_ips);
-                family_state
-                    .plan
-                    .set(name, planned.created_seconds, planned.routes, changes);
+                family_state.plan.set_routes(
+                    name,
+                    planned.created_seconds,
+                    planned.routes,
+                    changes,
+                );
             }
             // The families share the port, and a pod is an endpoint in both.
-            let health_check = health_checks.iter().max_by_key(|c| c.endpoints);
-            if let Err(e) = self.service_health.set(name, health_check).await
+            let health_check = health_checks.iter().max_by_key(|c| c.local_ready_endpoints);
+            if let Err(e) = self.service_health.sync_service(name, health_check).await
                 && let Some(service) = &service
             {
-                let (node, text) = (&self.config.node_name, chain(&e));
+                let (node, text) = (&self.config.node_name, error_chain(&e));
                 let text = format!("node {node} does not answer health checks: {text}");
-                self.warn(service, "FailedToStartServiceHealthcheck", text);
+                self.record_warning(service, "FailedToStartServiceHealthcheck", text);
             }
             if let Some(service) = &service {
                 self.warn_about_conflicts(service, name);
@@ -171,7 +174,12 @@ impl Proxier {
                     "it is unknown; valid schedulers are {}",
                     Scheduler::names()
                 )),
-                Some(s) if self.families.iter().any(|f| !f.backend.supports(s)) => {
+                Some(s)
+                    if self
+                        .families
+                        .iter()
+                        .any(|f| !f.backend.supports_scheduler(s)) =>
+                {
                     let backend = self.families[0].backend.name();
                     Some(format!("the backend {backend} does not support it"))
                 }
@@ -181,33 +189,33 @@ impl Proxier {
                 let text = format!(
                     "scheduler {scheduler:?} is not used: {reason}. The annotation {SCHEDULER_ANNOTATION} is ignored"
                 );
-                self.warn(service, "UnsupportedScheduler", text);
+                self.record_warning(service, "UnsupportedScheduler", text);
             }
         }
         for (frontend, owner) in self.families.iter().flat_map(|f| f.plan.conflicts(name)) {
             let text = format!("{frontend} belongs to the service {owner}, which claimed it first");
-            self.warn(service, "AddressInUse", text);
+            self.record_warning(service, "AddressInUse", text);
         }
     }
 
-    fn warn(&self, service: &ServiceView, reason: &str, text: String) {
+    fn record_warning(&self, service: &ServiceView, reason: &str, text: String) {
         let object = ObjectRef::new(known::services(), &service.metadata);
         self.recorder.warning(object, reason, text);
     }
 
     /// Programs changed Services.
-    async fn sync(&mut self) {
+    async fn partial_sync(&mut self) {
         let started = Instant::now();
         let changed = self.state.changes.take();
         let changes = self.update_plan(&changed).await;
         let frontends: usize = changes.iter().map(RouteChanges::len).sum();
         if frontends > 0 {
-            if let Err(e) = self.change(&changes).await {
+            if let Err(e) = self.apply_changes(&changes).await {
                 self.sync_failed(&e);
-                return self.replace_all().await;
+                return self.full_sync_with_retries().await;
             }
             let seconds = started.elapsed().as_secs_f64();
-            self.metrics.partial_seconds.observe(seconds);
+            self.metrics.partial_sync_seconds.observe(seconds);
             self.metrics.sync_seconds.observe(seconds);
             tracing::debug!(frontends, took = ?started.elapsed(), "services programmed");
         }
@@ -220,17 +228,17 @@ impl Proxier {
         }
     }
 
-    async fn change(&mut self, changes: &[RouteChanges]) -> Result<(), BackendError> {
+    async fn apply_changes(&mut self, changes: &[RouteChanges]) -> Result<(), BackendError> {
         for (f, changes) in self.families.iter_mut().zip(changes) {
             if !changes.is_empty() {
-                f.backend.change(changes).await?;
+                f.backend.apply_changes(changes).await?;
             }
         }
         Ok(())
     }
 
     /// Replaces the kernel state of each family. A failure in one family does not block the other.
-    async fn replace(&mut self) -> Result<(), BackendError> {
+    async fn replace_kernel_state(&mut self) -> Result<(), BackendError> {
         let mut result = Ok(());
         for f in &mut self.families {
             let ips = f.load_balancer_ips.desired();
@@ -241,7 +249,7 @@ impl Proxier {
 
     async fn is_intact(&mut self) -> Result<bool, BackendError> {
         for f in &mut self.families {
-            if !f.backend.is_intact().await? {
+            if !f.backend.rules_exist().await? {
                 return Ok(false);
             }
         }
@@ -249,16 +257,16 @@ impl Proxier {
     }
 
     /// Programs all Services, with retries.
-    async fn replace_all(&mut self) {
+    async fn full_sync_with_retries(&mut self) {
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
         loop {
             let started = Instant::now();
             let changed = self.state.changes.take();
             self.update_plan(&changed).await;
-            match self.replace().await {
+            match self.replace_kernel_state().await {
                 Ok(()) => {
                     let seconds = started.elapsed().as_secs_f64();
-                    self.metrics.full_seconds.observe(seconds);
+                    self.metrics.full_sync_seconds.observe(seconds);
                     self.metrics.sync_seconds.observe(seconds);
                     let frontends: usize = self.families.iter().map(|f| f.plan.len()).sum();
                     tracing::info!(frontends, took = ?started.elapsed(), "all services programmed");
@@ -278,10 +286,12 @@ impl Proxier {
     fn sync_succeeded(&self, changed: ChangedServices) {
         let now = jiff::Timestamp::now();
         self.health.record_updated();
-        self.metrics.synced_at(now);
+        self.metrics.set_last_sync_time(now);
         for triggered_at in changed.into_values().flatten() {
             let seconds = now.duration_since(triggered_at).as_secs_f64();
-            self.metrics.programming_seconds.observe(seconds.max(0.0));
+            self.metrics
+                .network_programming_seconds
+                .observe(seconds.max(0.0));
         }
     }
 
@@ -290,14 +300,14 @@ impl Proxier {
         self.health.record_queued();
         self.metrics.failures.inc();
         tracing::error!(
-            error = chain(e),
+            error = error_chain(e),
             "services could not be programmed, programming all of them again"
         );
     }
 
     /// Restores rules and links that another program has removed, and retries health check ports that were in use.
-    async fn check(&mut self) {
-        for service in self.service_health.failed() {
+    async fn repair(&mut self) {
+        for service in self.service_health.failed_services() {
             self.state.changes.add(service.clone(), None);
         }
         match self.is_intact().await {
@@ -306,15 +316,15 @@ impl Proxier {
                 tracing::warn!(
                     "another program removed the service proxy's rules, programming them again"
                 );
-                self.replace_all().await;
+                self.full_sync_with_retries().await;
             }
             Err(e) => tracing::warn!(
-                error = chain(&e),
+                error = error_chain(&e),
                 "the service proxy's rules cannot be checked"
             ),
         }
         for f in &self.families {
-            f.ensure_link().await;
+            f.ensure_service_interface().await;
         }
         self.update_load_balancer_ips().await;
     }
@@ -343,7 +353,7 @@ impl Proxier {
                     self.conntrack_cleaner.delete(flows);
                 }
                 Err(e) => tracing::warn!(
-                    error = chain(&e),
+                    error = error_chain(&e),
                     "UDP flows to removed endpoints are left to time out"
                 ),
             }

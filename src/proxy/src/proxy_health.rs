@@ -17,7 +17,7 @@ pub(crate) const TO_BE_DELETED_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 struct HealthState {
     /// The time of the oldest change that is not programmed.
     pending_since: Option<Timestamp>,
-    updated: Timestamp,
+    last_updated: Timestamp,
     /// Whether load balancers should use this node.
     is_eligible: bool,
 }
@@ -34,7 +34,7 @@ impl ProxyHealth {
     pub(crate) fn new(families: DualStack<IpFamily>, clock: Arc<dyn Clock>) -> ProxyHealth {
         let state = HealthState {
             pending_since: None,
-            updated: clock.now(),
+            last_updated: clock.now(),
             is_eligible: true,
         };
         ProxyHealth {
@@ -54,10 +54,10 @@ impl ProxyHealth {
     pub(crate) fn record_updated(&self) {
         let mut state = self.state.lock();
         state.pending_since = None;
-        state.updated = self.clock.now();
+        state.last_updated = self.clock.now();
     }
 
-    pub(crate) fn node_is_eligible(&self, is_eligible: bool) {
+    pub(crate) fn set_node_eligible(&self, is_eligible: bool) {
         self.state.lock().is_eligible = is_eligible;
     }
 
@@ -70,13 +70,13 @@ impl ProxyHealth {
             .is_none_or(|since| age(since) < SYNC_TIMEOUT)
     }
 
-    /// Returns the result and response body of `/livez`, or of `/healthz` if `with_node` is set.
-    pub(crate) fn report(&self, with_node: bool) -> (bool, Value) {
+    /// Returns the result and response body of `/livez`, or of `/healthz` if `is_healthz` is set.
+    pub(crate) fn report(&self, is_healthz: bool) -> (bool, Value) {
         let is_healthy = self.is_healthy();
         let now = self.clock.now();
         let state = self.state.lock();
-        let is_ok = is_healthy && (state.is_eligible || !with_node);
-        let updated = state.updated.to_string();
+        let is_ok = is_healthy && (state.is_eligible || !is_healthz);
+        let updated = state.last_updated.to_string();
         // As upstream: a healthy proxy reports the current time, because clients check that `lastUpdated` is recent.
         let last_updated = if is_ok {
             now.to_string()
@@ -90,7 +90,7 @@ impl ProxyHealth {
         for family in self.families {
             body["status"][family.name()] = json!({"lastUpdated": updated, "healthy": is_healthy});
         }
-        if with_node {
+        if is_healthz {
             body["nodeEligible"] = state.is_eligible.into();
         }
         (is_ok, body)
@@ -115,7 +115,7 @@ mod tests {
         assert!(!health.is_healthy(), "the first change has waited too long");
         health.record_updated();
         assert!(health.is_healthy());
-        health.node_is_eligible(false);
+        health.set_node_eligible(false);
         assert_eq!(
             (health.report(true).0, health.report(false).0),
             (false, true)

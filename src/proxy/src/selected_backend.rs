@@ -52,7 +52,7 @@ impl SelectedBackend {
             // Ports of the node's own components, which Services must not capture.
             host_ports: config.host_ports.clone(),
             // Whether pods may connect to the cloud's metadata service (169.254.169.254). If not, nftables blocks it.
-            metadata_access: config.metadata_access,
+            metadata_access: config.allows_metadata_access,
             with_ipvs: self.is_ipvs(),
         };
         let nftables = NftablesBackend::new(nftables, host.nft.clone());

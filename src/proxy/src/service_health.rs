@@ -37,7 +37,7 @@ pub(crate) struct ServiceHealthServer {
     health: ProxyHealth,
     open: HashMap<Arc<ServiceName>, OpenPort>,
     /// Services whose port is in use by another program.
-    failed: HashSet<Arc<ServiceName>>,
+    failed_services: HashSet<Arc<ServiceName>>,
 }
 
 impl ServiceHealthServer {
@@ -47,41 +47,42 @@ impl ServiceHealthServer {
             tasks,
             health,
             open: HashMap::new(),
-            failed: HashSet::new(),
+            failed_services: HashSet::new(),
         }
     }
 
     /// The Services whose port could not be opened, to try again.
-    pub(crate) fn failed(&self) -> impl Iterator<Item = &ServiceName> {
-        self.failed.iter().map(|name| &**name)
+    pub(crate) fn failed_services(&self) -> impl Iterator<Item = &ServiceName> {
+        self.failed_services.iter().map(|name| &**name)
     }
 
     /// Opens, updates or closes the port of a Service.
     ///
     /// # Errors
     /// The port is in use.
-    pub(crate) async fn set(
+    pub(crate) async fn sync_service(
         &mut self,
         service: &Arc<ServiceName>,
         check: Option<&HealthCheck>,
     ) -> Result<(), ListenError> {
-        self.failed.remove(service);
+        self.failed_services.remove(service);
         let Some(check) = check else {
             self.open.remove(service);
             return Ok(());
         };
         if let Some(open) = self.open.get(service).filter(|o| o.port == check.port) {
-            open.endpoints.store(check.endpoints, Ordering::Relaxed);
+            open.endpoints
+                .store(check.local_ready_endpoints, Ordering::Relaxed);
             return Ok(());
         }
         self.open.remove(service);
         let address = SocketAddr::from((self.listen_ip, check.port));
         let listener = http::listen(address).await.inspect_err(|_| {
-            self.failed.insert(service.clone());
+            self.failed_services.insert(service.clone());
         })?;
         let open = OpenPort {
             port: check.port,
-            endpoints: Arc::new(AtomicUsize::new(check.endpoints)),
+            endpoints: Arc::new(AtomicUsize::new(check.local_ready_endpoints)),
             token: self.tasks.token().child_token(),
         };
         let (name, endpoints) = (service.clone(), open.endpoints.clone());

@@ -86,7 +86,7 @@ mod tests {
     }
 
     /// The changes from one list of endpoints to another; `None` means that the Service does not exist.
-    fn change(
+    fn stale_after_change(
         protocol: Protocol,
         old: Option<&[[u8; 4]]>,
         new: Option<&[[u8; 4]]>,
@@ -102,7 +102,7 @@ mod tests {
         for ips in [old, new] {
             changes.clear();
             let routes = ips.map(|ips| (frontend, route(ips))).into_iter().collect();
-            plan.set(&service, 0, routes, &mut changes);
+            plan.set_routes(&service, 0, routes, &mut changes);
         }
         from_changes(IpFamily::V4, &changes)
     }
@@ -119,12 +119,12 @@ mod tests {
     #[test]
     fn flows_to_removed_endpoints_are_stale() {
         let (a, b, c) = ([10, 0, 0, 1], [10, 0, 0, 2], [10, 0, 0, 3]);
-        let found = change(Protocol::Udp, Some(&[a, b]), Some(&[b, c]));
+        let found = stale_after_change(Protocol::Udp, Some(&[a, b]), Some(&[b, c]));
         assert_eq!(found, [flow(VIP, 53, Some(a))]);
-        assert_eq!(change(Protocol::Tcp, Some(&[a]), Some(&[])), []);
-        let begun = change(Protocol::Udp, Some(&[]), Some(&[a]));
-        assert_eq!(begun, [flow(VIP, 53, None)]);
-        let removed = change(Protocol::Udp, Some(&[a, b]), None);
+        assert_eq!(stale_after_change(Protocol::Tcp, Some(&[a]), Some(&[])), []);
+        let first_endpoint_added = stale_after_change(Protocol::Udp, Some(&[]), Some(&[a]));
+        assert_eq!(first_endpoint_added, [flow(VIP, 53, None)]);
+        let removed = stale_after_change(Protocol::Udp, Some(&[a, b]), None);
         assert_eq!(removed.len(), 2);
     }
 
@@ -136,23 +136,26 @@ mod tests {
             protocol: Protocol::Udp,
             port,
         };
-        let to = route(&[[10, 0, 0, 1]]);
-        let routes = vec![(frontend(VIP, 53), to.clone()), (frontend(None, 30053), to)];
+        let dns_route = route(&[[10, 0, 0, 1]]);
+        let routes = vec![
+            (frontend(VIP, 53), dns_route.clone()),
+            (frontend(None, 30053), dns_route),
+        ];
         let mut plan = ProxyPlan::default();
-        plan.set(&service, 0, routes, &mut RouteChanges::new());
+        plan.set_routes(&service, 0, routes, &mut RouteChanges::new());
         let node = Some([192, 0, 2, 1].into());
         let good = [
             flow(VIP, 53, Some([10, 0, 0, 1])),
             flow(node, 30053, Some([10, 0, 0, 1])),
             flow(Some([203, 0, 113, 1].into()), 53, Some([10, 0, 0, 9])),
         ];
-        let left = [
+        let stale = [
             flow(VIP, 53, Some([10, 0, 0, 2])),
             flow(Some([10, 96, 0, 77].into()), 53, Some([10, 0, 0, 1])),
             flow(node, 30053, Some([10, 0, 0, 2])),
         ];
-        let found = good.into_iter().chain(left.clone()).collect();
+        let found = good.into_iter().chain(stale.clone()).collect();
         let cidr = "10.96.0.0/12".parse().expect("valid");
-        assert_eq!(not_in_plan(found, &plan, cidr), left);
+        assert_eq!(not_in_plan(found, &plan, cidr), stale);
     }
 }

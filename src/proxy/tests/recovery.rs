@@ -26,7 +26,7 @@ fn config() -> ProxyConfig {
 }
 
 /// Waits until the condition holds. The clock is paused, and advances while all tasks are waiting.
-async fn until(mut holds: impl FnMut() -> bool) {
+async fn wait_until(mut holds: impl FnMut() -> bool) {
     let all = async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -39,23 +39,23 @@ async fn until(mut holds: impl FnMut() -> bool) {
 
 #[tokio::test(start_paused = true)]
 async fn failed_updates_are_retried_and_removed_rules_restored() {
-    let (host, parts) = HostNetwork::fake();
+    let (host, fakes) = HostNetwork::fake();
     let (api, tasks, metrics) = (FakeApi::default(), Tasks::default(), Metrics::default());
     put_service(&api, "a", "198.51.100.1");
     let proxy = Proxy::start(config(), &api.api(), &host, &tasks, &metrics)
         .await
         .expect("it starts");
     let refused = |ip: &str| {
-        let table = parts.nft.table("ip", "kontiki-proxy");
+        let table = fakes.nft.table("ip", "kontiki-proxy");
         table.is_some_and(|t| t.sets["refused-ips"].contains(&format!("{ip} . tcp . 80")))
     };
     proxy.synced().await;
     assert!(refused("198.51.100.1"));
 
-    parts.nft.fail_next(3);
+    fakes.nft.fail_next(3);
     put_service(&api, "b", "198.51.100.2");
-    until(|| !proxy.is_synced()).await;
-    until(|| proxy.is_synced()).await;
+    wait_until(|| !proxy.is_synced()).await;
+    wait_until(|| proxy.is_synced()).await;
     assert!(refused("198.51.100.1") && refused("198.51.100.2"));
     assert!(
         metrics
@@ -65,14 +65,14 @@ async fn failed_updates_are_retried_and_removed_rules_restored() {
         metrics.encode()
     );
 
-    parts
+    fakes
         .nft
         .run("delete table ip kontiki-proxy")
         .await
         .expect("the table is deleted, as by another program");
-    until(|| refused("198.51.100.2")).await;
+    wait_until(|| refused("198.51.100.2")).await;
     tasks.stop().await;
-    assert_eq!(tasks.failed(), None);
+    assert_eq!(tasks.failure(), None);
     assert!(
         refused("198.51.100.2"),
         "the rules stay after the proxy has stopped"
@@ -81,13 +81,13 @@ async fn failed_updates_are_retried_and_removed_rules_restored() {
 
 #[tokio::test]
 async fn the_proxy_does_not_start_if_it_cannot_reject_packets() {
-    let (host, parts) = HostNetwork::fake();
+    let (host, fakes) = HostNetwork::fake();
     let (api, tasks) = (FakeApi::default(), Tasks::default());
-    parts.nft.fail_next(1);
+    fakes.nft.fail_next(1);
     let result = Proxy::start(config(), &api.api(), &host, &tasks, &Metrics::default()).await;
     assert!(result.is_err());
     assert!(
-        kontiki_host::Links::link(&*parts.links, "kontiki-svc")
+        kontiki_host::Links::link(&*fakes.links, "kontiki-svc")
             .await
             .expect("works")
             .is_none(),
@@ -111,7 +111,7 @@ async fn a_health_check_port_in_use_is_opened_later() {
     let proxy = Proxy::start(config(), &api.api(), &host, &tasks, &Metrics::default()).await;
     proxy.expect("it starts").synced().await;
     drop(taken);
-    until(|| std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()).await;
+    wait_until(|| std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()).await;
     tasks.stop().await;
-    assert_eq!(tasks.failed(), None);
+    assert_eq!(tasks.failure(), None);
 }

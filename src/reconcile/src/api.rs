@@ -129,7 +129,7 @@ pub enum CallError {
         /// The reason.
         reason: String,
         /// Whether the call may have been executed.
-        maybe_done: bool,
+        maybe_executed: bool,
     },
     /// The response could not be decoded.
     #[error("cannot decode the API response: {0}")]
@@ -138,7 +138,7 @@ pub enum CallError {
 
 impl CallError {
     /// The server's error, if it refused the call.
-    pub fn refusal(&self) -> Option<&ApiError> {
+    pub fn api_error(&self) -> Option<&ApiError> {
         match self {
             CallError::Refused(e) => Some(e),
             _ => None,
@@ -147,17 +147,17 @@ impl CallError {
 
     /// Whether the object does not exist.
     pub fn is_not_found(&self) -> bool {
-        self.refusal().is_some_and(ApiError::is_not_found)
+        self.api_error().is_some_and(ApiError::is_not_found)
     }
 
     /// Whether a precondition failed.
     pub fn is_conflict(&self) -> bool {
-        self.refusal().is_some_and(ApiError::is_conflict)
+        self.api_error().is_some_and(ApiError::is_conflict)
     }
 
     /// Whether the object exists already.
     pub fn is_already_exists(&self) -> bool {
-        self.refusal()
+        self.api_error()
             .is_some_and(|e| e.reason() == kontiki_api::Reason::AlreadyExists)
     }
 }
@@ -168,7 +168,7 @@ pub struct ExtensionResources {
     /// The resources in every version.
     pub resources: Vec<&'static Resource>,
     /// The group versions whose resources are not known at present, such as `example.com/v1`.
-    pub unknown: Vec<String>,
+    pub undiscovered_group_versions: Vec<String>,
 }
 
 /// The Kubernetes API: in masters an in-process call of the API server, elsewhere HTTPS to a master.
@@ -193,7 +193,7 @@ pub trait Api: Send + Sync + 'static {
 
     /// Requests a bookmark on every watch. Returns a revision that is not older than any write that was acknowledged before this call. An
     /// implementation that cannot determine the revision returns 0.
-    async fn progress(&self) -> Result<u64, CallError> {
+    async fn request_watch_progress(&self) -> Result<u64, CallError> {
         Ok(0)
     }
 

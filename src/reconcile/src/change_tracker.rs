@@ -48,7 +48,7 @@ impl<C: Ord> ChangeTracker<C> {
     }
 
     /// The sequence number of the last change.
-    pub fn last(&self) -> u64 {
+    pub fn last_sequence_number(&self) -> u64 {
         self.pending.lock().count
     }
 

@@ -29,11 +29,11 @@ impl std::fmt::Debug for Client {
     }
 }
 
-fn read<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, CallError> {
+fn from_json<T: DeserializeOwned>(bytes: &Bytes) -> Result<T, CallError> {
     serde_json::from_slice(bytes).map_err(|e| CallError::Malformed(e.to_string()))
 }
 
-fn write(body: &impl Serialize) -> Result<Bytes, CallError> {
+fn to_json(body: &impl Serialize) -> Result<Bytes, CallError> {
     serde_json::to_vec(body)
         .map(Bytes::from)
         .map_err(|e| CallError::Malformed(e.to_string()))
@@ -69,7 +69,7 @@ impl DeleteOptions {
 
     /// Adds the precondition that the object still has this resourceVersion.
     #[must_use]
-    pub fn at_revision(mut self, resource_version: &str) -> DeleteOptions {
+    pub fn with_resource_version(mut self, resource_version: &str) -> DeleteOptions {
         self.preconditions
             .get_or_insert_with(Preconditions::default)
             .resource_version = Some(resource_version.to_owned());
@@ -110,7 +110,7 @@ impl Client {
         ns: &str,
         name: &str,
     ) -> Result<T, CallError> {
-        read(
+        from_json(
             &self
                 .call(Verb::Get, resource, ns, name, "", Bytes::new())
                 .await?,
@@ -152,9 +152,9 @@ impl Client {
         ns: &str,
         object: &impl Serialize,
     ) -> Result<Value, CallError> {
-        read(
+        from_json(
             &self
-                .call(Verb::Create, resource, ns, "", "", write(object)?)
+                .call(Verb::Create, resource, ns, "", "", to_json(object)?)
                 .await?,
         )
     }
@@ -170,7 +170,7 @@ impl Client {
         subresource: &'static str,
         object: &impl Serialize,
     ) -> Result<Value, CallError> {
-        read(
+        from_json(
             &self
                 .call(
                     Verb::Create,
@@ -178,7 +178,7 @@ impl Client {
                     ns,
                     name,
                     subresource,
-                    write(object)?,
+                    to_json(object)?,
                 )
                 .await?,
         )
@@ -195,7 +195,7 @@ impl Client {
         subresource: &'static str,
         object: &impl Serialize,
     ) -> Result<Value, CallError> {
-        read(
+        from_json(
             &self
                 .call(
                     Verb::Update,
@@ -203,7 +203,7 @@ impl Client {
                     ns,
                     name,
                     subresource,
-                    write(object)?,
+                    to_json(object)?,
                 )
                 .await?,
         )
@@ -221,7 +221,7 @@ impl Client {
         kind: PatchKind,
         patch: &impl Serialize,
     ) -> Result<Value, CallError> {
-        read(
+        from_json(
             &self
                 .call(
                     Verb::Patch(kind),
@@ -229,7 +229,7 @@ impl Client {
                     ns,
                     name,
                     subresource,
-                    write(patch)?,
+                    to_json(patch)?,
                 )
                 .await?,
         )
@@ -246,7 +246,7 @@ impl Client {
         name: &str,
         options: &DeleteOptions,
     ) -> Result<(), CallError> {
-        self.call(Verb::Delete, resource, ns, name, "", write(options)?)
+        self.call(Verb::Delete, resource, ns, name, "", to_json(options)?)
             .await
             .map(drop)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 
 use crate::api::CallError;
 use crate::work_queue::WorkQueue;
@@ -85,7 +85,7 @@ pub fn run<K>(
                                 tracing::warn!(
                                     controller = reconciler.name(),
                                     ?key,
-                                    error = chain(&e),
+                                    error = error_chain(&e),
                                     "reconciliation failed, retrying"
                                 );
                             }

@@ -154,7 +154,7 @@ pub struct ExtendedResourceClaimStatus {
 
 impl ExtendedResourceClaimStatus {
     /// The claim in the form of an unnamed entry of `spec.resourceClaims`.
-    pub fn entry(&self) -> PodResourceClaim {
+    pub fn to_pod_resource_claim(&self) -> PodResourceClaim {
         PodResourceClaim {
             resource_claim_name: Some(self.resource_claim_name.clone()),
             ..PodResourceClaim::default()

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, Resource, object};
-use kontiki_base::{Clock, Tasks, chain};
+use kontiki_base::{Clock, Tasks, error_chain};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -82,8 +82,8 @@ impl ObjectRef {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct RecordedEvent {
-    about: ObjectRef,
-    kind: &'static str,
+    involved_object: ObjectRef,
+    event_type: &'static str,
     reason: String,
     message: String,
     action: String,
@@ -142,7 +142,7 @@ impl EventRecorder {
     }
 
     /// Records an Event with an `action`, of type `Normal` if `is_normal` is set, else `Warning`.
-    pub fn action(
+    pub fn record_with_action(
         &self,
         about: ObjectRef,
         is_normal: bool,
@@ -168,8 +168,8 @@ impl EventRecorder {
         action: &str,
     ) {
         let event = RecordedEvent {
-            about,
-            kind,
+            involved_object: about,
+            event_type: kind,
             reason: reason.to_owned(),
             message,
             action: action.to_owned(),
@@ -178,7 +178,7 @@ impl EventRecorder {
             // Events are dropped under overload. Logging each of them would add to the load.
             let dropped = DROPPED.fetch_add(1, Ordering::Relaxed) + 1;
             if dropped.is_power_of_two() {
-                tracing::warn!(error = chain(&e), dropped, "events were dropped");
+                tracing::warn!(error = error_chain(&e), dropped, "events were dropped");
             }
         }
     }
@@ -201,12 +201,12 @@ impl EventWriter {
     /// Writes Events about different objects concurrently, and Events about the same object in order.
     async fn write(&mut self, mut waiting: Vec<RecordedEvent>) {
         let now = self.clock.now();
-        waiting.retain(|event| self.takes_token(&event.about, now));
+        waiting.retain(|event| self.try_acquire_token(&event.involved_object, now));
         while !waiting.is_empty() {
             let mut objects = HashSet::new();
             let (events, later): (Vec<_>, Vec<_>) = waiting
                 .into_iter()
-                .partition(|event| objects.insert(event.about.clone()));
+                .partition(|event| objects.insert(event.involved_object.clone()));
             let writes: Vec<EventWrite> = events.iter().map(|e| self.plan(e, now)).collect();
             let results = join_all(writes.iter().map(|w| w.execute(&self.client))).await;
             if self.written.len() + events.len() > CACHE_ENTRIES_MAX {
@@ -217,7 +217,7 @@ impl EventWriter {
                     Ok(written) => drop(self.written.insert(event, written)),
                     // Events in a namespace that is being deleted are refused, for example. They are not worth a warning.
                     Err(e) => tracing::debug!(
-                        error = chain(&e),
+                        error = error_chain(&e),
                         reason = event.reason,
                         "an event was not written"
                     ),
@@ -227,7 +227,7 @@ impl EventWriter {
         }
     }
 
-    fn takes_token(&mut self, about: &ObjectRef, now: Timestamp) -> bool {
+    fn try_acquire_token(&mut self, about: &ObjectRef, now: Timestamp) -> bool {
         if self.tokens.len() >= CACHE_ENTRIES_MAX {
             self.tokens.clear();
         }
@@ -254,9 +254,9 @@ impl EventWriter {
 
     fn plan(&mut self, event: &RecordedEvent, now: Timestamp) -> EventWrite {
         self.serial = (self.serial + 1).max(now.as_nanosecond());
-        let namespace = Some(event.about.namespace.as_str()).filter(|n| !n.is_empty());
+        let namespace = Some(event.involved_object.namespace.as_str()).filter(|n| !n.is_empty());
         let namespace = namespace.unwrap_or(NAMESPACE_DEFAULT);
-        let name = format!("{}.{:x}", event.about.name, self.serial);
+        let name = format!("{}.{:x}", event.involved_object.name, self.serial);
         let mut object = event_object(event, self.component, &self.host, now);
         object["metadata"] = json!({"namespace": namespace, "name": name});
         EventWrite {
@@ -314,7 +314,7 @@ impl EventWrite {
 }
 
 fn event_object(event: &RecordedEvent, component: &str, host: &str, now: Timestamp) -> Value {
-    let about = &event.about;
+    let about = &event.involved_object;
     let mut involved = json!({"apiVersion": about.api_version, "kind": about.kind, "name": about.name, "uid": about.uid});
     for (k, v) in [
         ("namespace", &about.namespace),
@@ -330,7 +330,7 @@ fn event_object(event: &RecordedEvent, component: &str, host: &str, now: Timesta
     }
     let mut object = json!({
         "apiVersion": "v1", "kind": "Event",
-        "involvedObject": involved, "reason": event.reason, "message": event.message, "type": event.kind,
+        "involvedObject": involved, "reason": event.reason, "message": event.message, "type": event.event_type,
         "source": source, "count": 1,
         "firstTimestamp": object::time_text(now), "lastTimestamp": object::time_text(now),
         "reportingComponent": component, "reportingInstance": host,
@@ -348,7 +348,7 @@ mod tests {
     use super::*;
     use crate::fake::FakeApi;
 
-    fn about(name: &str) -> ObjectRef {
+    fn pod_ref(name: &str) -> ObjectRef {
         let m = ObjectMeta {
             namespace: "ns".into(),
             name: name.into(),
@@ -358,7 +358,7 @@ mod tests {
         ObjectRef::new(known::pods(), &m)
     }
 
-    fn started() -> (FakeApi, Tasks, EventRecorder, FakeClock) {
+    fn start_recorder() -> (FakeApi, Tasks, EventRecorder, FakeClock) {
         let clock = FakeClock::at(Timestamp::from_second(1_000_000).expect("in range"));
         let (fake, tasks) = (FakeApi::new(Arc::new(clock.clone())), Tasks::default());
         let client = Client::new(fake.api(), "test");
@@ -369,14 +369,14 @@ mod tests {
 
     #[tokio::test]
     async fn repeated_events_are_counted_in_one_object() {
-        let (fake, tasks, recorder, clock) = started();
-        recorder.warning(about("a"), "Failed", "no");
-        recorder.warning(about("a"), "Failed", "no");
+        let (fake, tasks, recorder, clock) = start_recorder();
+        recorder.warning(pod_ref("a"), "Failed", "no");
+        recorder.warning(pod_ref("a"), "Failed", "no");
         let r = known::events();
         fake.wait_for(r, "counted", |e| e.len() == 1 && e[0]["count"] == 2)
             .await;
         clock.advance(Duration::from_millis(1));
-        recorder.normal(about("a"), "Pulled", "yes");
+        recorder.normal(pod_ref("a"), "Pulled", "yes");
         fake.wait_for(r, "written", |e| e.len() == 2).await;
         let e = &fake.objects(r)[0];
         assert_eq!(
@@ -388,12 +388,12 @@ mod tests {
 
     #[tokio::test]
     async fn events_about_one_object_are_limited() {
-        let (fake, tasks, recorder, clock) = started();
+        let (fake, tasks, recorder, clock) = start_recorder();
         for i in 0..40 {
             clock.advance(Duration::from_millis(1));
-            recorder.normal(about("a"), "Said", format!("{i}"));
+            recorder.normal(pod_ref("a"), "Said", format!("{i}"));
         }
-        recorder.normal(about("b"), "Said", "last");
+        recorder.normal(pod_ref("b"), "Said", "last");
         fake.wait_for(known::events(), "written", |e| {
             e.iter().any(|e| e["message"] == "last")
         })

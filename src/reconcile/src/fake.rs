@@ -13,7 +13,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use kontiki_api::{ApiError, Reason, Resource, fields, labels, object as read};
+use kontiki_api::{ApiError, Reason, Resource, field_selector, labels, object as read};
 use kontiki_base::{Clock, SystemClock};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -40,8 +40,8 @@ struct Change {
 struct FakeState {
     revision: u64,
     /// Events up to this revision are compacted.
-    compacted: u64,
-    serial: u64,
+    compacted_revision: u64,
+    uid_counter: u64,
     objects: BTreeMap<Key, Value>,
     history: VecDeque<Change>,
     requests: Vec<Request>,
@@ -81,8 +81,8 @@ impl FakeApi {
     pub fn new(clock: Arc<dyn Clock>) -> FakeApi {
         let state = FakeState {
             revision: 1,
-            compacted: 0,
-            serial: 0,
+            compacted_revision: 0,
+            uid_counter: 0,
             objects: BTreeMap::new(),
             history: VecDeque::new(),
             requests: Vec::new(),
@@ -121,7 +121,7 @@ impl FakeApi {
     /// Compacts the history: watches from earlier revisions fail with `Expired`.
     pub fn compact(&self) {
         let mut s = self.state.lock();
-        s.compacted = s.revision;
+        s.compacted_revision = s.revision;
         s.history.clear();
     }
 
@@ -143,7 +143,7 @@ impl FakeApi {
         let mut state = self.state.lock();
         let key = key_of(resource, read::namespace(&object), read::name(&object));
         let old = state.objects.get(&key).cloned();
-        state.stamp_new(resource, &mut object, &*self.clock, old.as_ref());
+        state.set_system_fields(resource, &mut object, &*self.clock, old.as_ref());
         state.store(resource, key, old, Some(object.clone()));
         self.revision.send_replace(state.revision);
         let stored = state.objects.get(&key_of(
@@ -337,38 +337,38 @@ impl FakeState {
         if self.objects.contains_key(&key) {
             return Err(ApiError::already_exists(resource, read::name(&object)));
         }
-        self.stamp_new(resource, &mut object, clock, None);
+        self.set_system_fields(resource, &mut object, clock, None);
         self.store(resource, key.clone(), None, Some(object));
         Ok(self.objects[&key].clone())
     }
 
-    fn stamp_new(
+    fn set_system_fields(
         &mut self,
         resource: &'static Resource,
         object: &mut Value,
         clock: &dyn Clock,
         old: Option<&Value>,
     ) {
-        self.serial += 1;
-        let serial = self.serial;
+        self.uid_counter += 1;
+        let serial = self.uid_counter;
         object["apiVersion"] = resource.api_version().into();
         object["kind"] = resource.kind.into();
         let now = read::time_text(clock.now());
         let metadata = read::map_mut(object, &["metadata"]);
         let old_meta = old.map(|o| &o["metadata"]);
-        let mut keep = |field: &str, fresh: Value| {
+        let mut keep_or_set = |field: &str, fresh: Value| {
             let kept = old_meta
                 .map(|o| o[field].clone())
                 .filter(|v| !v.is_null())
                 .unwrap_or(fresh);
             metadata.entry(field).or_insert(kept);
         };
-        keep(
+        keep_or_set(
             "uid",
             format!("00000000-0000-0000-0000-{serial:012}").into(),
         );
-        keep("creationTimestamp", now.into());
-        keep("generation", 1.into());
+        keep_or_set("creationTimestamp", now.into());
+        keep_or_set("generation", 1.into());
         if (resource.group, resource.plural) == ("", "namespaces")
             && object["spec"]["finalizers"].is_null()
         {
@@ -431,7 +431,7 @@ impl FakeState {
 struct Filter {
     namespace: String,
     labels: labels::Selector,
-    fields: fields::Selector,
+    fields: field_selector::Selector,
 }
 
 impl Filter {
@@ -440,7 +440,7 @@ impl Filter {
         Ok(Filter {
             namespace: namespace.to_owned(),
             labels: labels::Selector::parse(label_text).map_err(refused)?,
-            fields: fields::Selector::parse(field_text).map_err(refused)?,
+            fields: field_selector::Selector::parse(field_text).map_err(refused)?,
         })
     }
 
@@ -546,7 +546,7 @@ impl Api for FakeApi {
                 let (mut events, revision) = {
                     let s = state.lock();
                     s.check_served(resource).ok()?;
-                    if after < s.compacted {
+                    if after < s.compacted_revision {
                         let e = WatchEvent::Error(ApiError::expired("too old resource version"));
                         return Some((stream::iter(vec![e]), None));
                     }
@@ -577,7 +577,7 @@ impl Api for FakeApi {
         Ok(batches.flatten().boxed())
     }
 
-    async fn progress(&self) -> Result<u64, CallError> {
+    async fn request_watch_progress(&self) -> Result<u64, CallError> {
         let revision = self.state.lock().revision;
         self.bookmark_requests.send_modify(|n| *n += 1);
         Ok(revision)

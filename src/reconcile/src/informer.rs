@@ -32,7 +32,7 @@ pub struct Selection {
     pub field_selector: String,
     /// Treats a resource that the server does not serve as empty. Objects that were listed before stay in the cache, because they may
     /// still exist in another version.
-    pub optional: bool,
+    pub tolerate_unserved: bool,
 }
 
 /// A change of an object in the cache.
@@ -72,7 +72,7 @@ struct RegisteredHandler<V> {
 }
 
 impl<V> RegisteredHandler<V> {
-    fn has_ended(&self) -> bool {
+    fn is_cancelled(&self) -> bool {
         self.handlers_until
             .as_ref()
             .is_some_and(CancellationToken::is_cancelled)
@@ -86,25 +86,25 @@ struct Inner<V> {
     synced: watch::Sender<bool>,
     progress: Mutex<Progress>,
     /// The handlers have been called for every change up to this revision.
-    delivered: watch::Sender<u64>,
+    delivered_revision: watch::Sender<u64>,
     /// Notified when a caller waits for a revision: a failed list or watch is then retried without delay.
     retry_now: Notify,
     /// Held while a change is applied and delivered, so that handlers see the changes of an object in order.
-    delivery: Mutex<()>,
+    delivery_lock: Mutex<()>,
 }
 
 /// The progress of the watch, and the writes of this process that the watch has not delivered yet.
 #[derive(Default)]
 struct Progress {
     /// The cache has every change up to this revision.
-    observed: u64,
+    observed_revision: u64,
     /// Revisions of own writes ([`Informer::observe_write`]) that the watch has not reached.
     own_writes: HashMap<(String, String), u64>,
 }
 
 impl Progress {
     fn advance_to(&mut self, revision: u64) {
-        self.observed = self.observed.max(revision);
+        self.observed_revision = self.observed_revision.max(revision);
         self.own_writes.retain(|_, written| *written > revision);
     }
 }
@@ -127,9 +127,9 @@ impl<V: View> Default for Informer<V> {
             indexes: RwLock::default(),
             synced: watch::Sender::new(false),
             progress: Mutex::default(),
-            delivered: watch::Sender::new(0),
+            delivered_revision: watch::Sender::new(0),
             retry_now: Notify::new(),
-            delivery: Mutex::default(),
+            delivery_lock: Mutex::default(),
         };
         Informer(Arc::new(inner), None)
     }
@@ -157,7 +157,7 @@ impl<V: View> Informer<V> {
 
     /// Removes handlers whose token is cancelled.
     pub fn remove_ended_handlers(&self) {
-        self.0.handlers.lock().retain(|h| !h.has_ended());
+        self.0.handlers.lock().retain(|h| !h.is_cancelled());
     }
 
     /// Calls `handler` for every change, in order. It is called from the task that watches the resource and must not
@@ -168,9 +168,9 @@ impl<V: View> Informer<V> {
             handler: Arc::new(Box::new(handler) as Handler<V>),
             handlers_until: self.1.clone(),
         };
-        let _delivery = self.0.delivery.lock();
+        let _delivery = self.0.delivery_lock.lock();
         self.remove_ended_handlers();
-        if new.has_ended() {
+        if new.is_cancelled() {
             return;
         }
         for v in self.list() {
@@ -186,7 +186,7 @@ impl<V: View> Informer<V> {
         name: &'static str,
         values: impl Fn(&V) -> Vec<String> + Send + Sync + 'static,
     ) {
-        let _delivery = self.0.delivery.lock();
+        let _delivery = self.0.delivery_lock.lock();
         if self.0.indexes.read().contains_key(name) {
             return;
         }
@@ -211,13 +211,13 @@ impl<V: View> Informer<V> {
 
     /// Waits until the cache has every change up to a revision, and the handlers were called for it.
     pub async fn wait_for_revision(&self, revision: u64) {
-        if *self.0.delivered.borrow() < revision {
+        if *self.0.delivered_revision.borrow() < revision {
             self.0.retry_now.notify_one();
         }
         self.wait_for_sync().await;
         let _ = self
             .0
-            .delivered
+            .delivered_revision
             .subscribe()
             .wait_for(|t| *t >= revision)
             .await;
@@ -289,10 +289,10 @@ impl<V: View> Informer<V> {
             view.metadata().namespace.clone(),
             view.metadata().name.clone(),
         );
-        let _delivery = self.0.delivery.lock();
+        let _delivery = self.0.delivery_lock.lock();
         {
             let mut progress = self.0.progress.lock();
-            if revision <= progress.observed {
+            if revision <= progress.observed_revision {
                 return;
             }
             let current = self
@@ -312,7 +312,7 @@ impl<V: View> Informer<V> {
     /// Whether [`Informer::observe_write`] has stored a newer state of this object than this revision of the watch.
     fn is_outdated(&self, key: &(String, String), revision: u64) -> bool {
         let mut progress = self.0.progress.lock();
-        progress.observed = progress.observed.max(revision);
+        progress.observed_revision = progress.observed_revision.max(revision);
         match progress.own_writes.get(key) {
             Some(written) if *written > revision => true,
             Some(_) => {
@@ -323,8 +323,8 @@ impl<V: View> Informer<V> {
         }
     }
 
-    fn apply_watched(&self, view: V) {
-        let _delivery = self.0.delivery.lock();
+    fn apply_watch_event(&self, view: V) {
+        let _delivery = self.0.delivery_lock.lock();
         let (metadata, revision) = (view.metadata(), revision_of(view.metadata()));
         let key = (metadata.namespace.clone(), metadata.name.clone());
         let current = self.get(&metadata.namespace, &metadata.name);
@@ -335,8 +335,8 @@ impl<V: View> Informer<V> {
         }
     }
 
-    fn apply_watched_deletion(&self, key: &(String, String), revision: u64) {
-        let _delivery = self.0.delivery.lock();
+    fn apply_watch_deletion(&self, key: &(String, String), revision: u64) {
+        let _delivery = self.0.delivery_lock.lock();
         if !self.is_outdated(key, revision) {
             self.remove_locked(&key.0, &key.1);
         }
@@ -344,7 +344,7 @@ impl<V: View> Informer<V> {
 
     /// Adds or replaces an object, as a watch event does.
     pub fn insert(&self, view: V) {
-        let _delivery = self.0.delivery.lock();
+        let _delivery = self.0.delivery_lock.lock();
         self.insert_locked(view);
     }
 
@@ -368,7 +368,7 @@ impl<V: View> Informer<V> {
 
     /// Removes an object, as a watch event does.
     pub fn remove(&self, namespace: &str, name: &str) {
-        let _delivery = self.0.delivery.lock();
+        let _delivery = self.0.delivery_lock.lock();
         self.remove_locked(namespace, name);
     }
 
@@ -404,7 +404,7 @@ impl<V: View> Informer<V> {
     fn notify_handlers(&self, event: &Event<V>) {
         let handlers: Vec<_> = {
             let registered = self.0.handlers.lock();
-            let active = registered.iter().filter(|h| !h.has_ended());
+            let active = registered.iter().filter(|h| !h.is_cancelled());
             active.map(|h| h.handler.clone()).collect()
         };
         for h in handlers {
@@ -415,7 +415,7 @@ impl<V: View> Informer<V> {
     /// Records that every change up to a revision was applied and delivered.
     fn advance_to(&self, revision: u64) {
         self.0.progress.lock().advance_to(revision);
-        self.0.delivered.send_if_modified(|t| {
+        self.0.delivered_revision.send_if_modified(|t| {
             let is_newer = revision > *t;
             *t = revision.max(*t);
             is_newer

@@ -9,11 +9,11 @@
 //! counted and left out; other objects are not affected. This crate depends on no transport and no store.
 
 pub mod api;
+pub mod builtin_crds;
 mod change_tracker;
 pub mod client;
 pub mod controller;
 mod decode;
-pub mod definitions;
 pub mod devices;
 pub mod events;
 #[cfg(any(test, feature = "testing"))]

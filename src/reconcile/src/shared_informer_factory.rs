@@ -110,8 +110,8 @@ impl SharedInformerFactory {
     ///
     /// # Errors
     /// The API does not return its revision.
-    pub async fn catch_up(&self) -> Result<(), CallError> {
-        let revision = self.api.progress().await?;
+    pub async fn wait_for_latest_revision(&self) -> Result<(), CallError> {
+        let revision = self.api.request_watch_progress().await?;
         let all: Vec<_> = self.informers.lock().values().cloned().collect();
         join_all(all.iter().map(|c| c.wait_for_revision(revision))).await;
         Ok(())
@@ -157,17 +157,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn handlers_end_with_their_group_and_the_informer_stays() {
+    async fn handlers_are_removed_with_their_task_group_and_the_informer_keeps_running() {
         let (fake, tasks) = (FakeApi::default(), Tasks::default());
         let informers = SharedInformerFactory::new(fake.api(), tasks.clone());
         put(&fake, "x");
-        let (calls, held) = (Arc::new(AtomicUsize::new(0)), Arc::new(()));
+        let (calls, captured_by_handler) = (Arc::new(AtomicUsize::new(0)), Arc::new(()));
         for run in 0..20 {
             let group = tasks.child();
             let informer: Informer<Thing> =
                 informers.get(known::configmaps(), Selection::default(), group.token());
-            informers.catch_up().await.expect("the revision is known");
-            let (c, h) = (calls.clone(), held.clone());
+            informers
+                .wait_for_latest_revision()
+                .await
+                .expect("the revision is known");
+            let (c, h) = (calls.clone(), captured_by_handler.clone());
             informer.add_event_handler(move |_| {
                 let _ = &h;
                 c.fetch_add(1, Ordering::SeqCst);
@@ -179,7 +182,10 @@ mod tests {
             );
             assert_eq!(calls.swap(0, Ordering::SeqCst), run + 1);
             put(&fake, &run.to_string());
-            informers.catch_up().await.expect("the revision is known");
+            informers
+                .wait_for_latest_revision()
+                .await
+                .expect("the revision is known");
             assert_eq!(
                 calls.swap(0, Ordering::SeqCst),
                 1,
@@ -187,7 +193,11 @@ mod tests {
             );
             group.stop().await;
             informers.remove_ended_handlers();
-            assert_eq!(Arc::strong_count(&held), 1, "the handler is dropped");
+            assert_eq!(
+                Arc::strong_count(&captured_by_handler),
+                1,
+                "the handler is dropped"
+            );
         }
         assert_eq!(informers.informers.lock().len(), 1);
         tasks.stop().await;
@@ -205,7 +215,10 @@ mod tests {
             informers.get::<Thing>(known::configmaps(), selection, tasks.token())
         };
         let (a, b, again) = (within("a"), within("b"), within("a"));
-        informers.catch_up().await.expect("the revision is known");
+        informers
+            .wait_for_latest_revision()
+            .await
+            .expect("the revision is known");
         assert_eq!((a.len(), b.len(), again.len()), (1, 0, 1));
         assert_eq!(informers.informers.lock().len(), 2);
         tasks.stop().await;

@@ -262,7 +262,7 @@ impl PersistentVolume {
         };
         let (have, want) = (&self.spec, &claim.spec);
         let mut access_modes = want.access_modes.iter();
-        self.capacity() >= claim.request()
+        self.capacity() >= claim.requested_size()
             && have.volume_attributes_class_name == want.volume_attributes_class_name
             && is_filesystem(&have.volume_mode) == is_filesystem(&want.volume_mode)
             && access_modes.all(|m| have.access_modes.contains(m))
@@ -271,7 +271,7 @@ impl PersistentVolume {
 
 /// The volumes that a claim can be bound to, best first: the volumes that were reserved for it, or else the free volumes, smallest first
 /// (upstream's `FindMatchingVolume`).
-pub fn volumes_for<'a>(
+pub fn find_matching_volumes<'a>(
     claim: &PersistentVolumeClaim,
     volumes: impl IntoIterator<Item = &'a Arc<PersistentVolume>>,
 ) -> Vec<Arc<PersistentVolume>> {
@@ -301,7 +301,7 @@ pub fn volumes_for<'a>(
 
 impl PersistentVolumeClaim {
     /// The requested size.
-    pub fn request(&self) -> Option<Quantity> {
+    pub fn requested_size(&self) -> Option<Quantity> {
         storage(&self.spec.resources.requests)
     }
 
@@ -327,7 +327,7 @@ impl PersistentVolumeClaim {
     }
 
     /// The claim or snapshot that the provisioner has to copy. Other data sources are left to volume populators.
-    pub fn copied_source(&self) -> Option<&DataSource> {
+    pub fn source_to_copy(&self) -> Option<&DataSource> {
         let source = self.spec.data_source.as_ref();
         source.filter(|s| s.is_claim() || s.is_snapshot())
     }
@@ -353,7 +353,7 @@ impl StorageClass {
     }
 
     /// Whether volumes can be provisioned for a node.
-    pub fn allows(&self, node: &ObjectMeta) -> bool {
+    pub fn allows_node(&self, node: &ObjectMeta) -> bool {
         let holds = |r: &TopologySelectorRequirement| {
             let value = node.labels.get(&r.key);
             value.is_some_and(|v| r.values.contains(v))
@@ -372,7 +372,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_annotation_of_a_volume_names_its_class_before_the_field() {
+    fn the_class_annotation_of_a_volume_takes_precedence_over_the_field() {
         let volume = json!({
             "metadata": {"name": "v", "annotations": {STORAGE_CLASS_ANNOTATION: "fast"}},
             "spec": {"storageClassName": "slow"}, "status": {"phase": "Available"},
@@ -380,7 +380,7 @@ mod tests {
         let volumes = [Arc::new(serde_json::from_value(volume).expect("a volume"))];
         let found = |class: &str| {
             let claim = json!({"metadata": {"name": "c"}, "spec": {"storageClassName": class}});
-            volumes_for(&serde_json::from_value(claim).expect("a claim"), &volumes).len()
+            find_matching_volumes(&serde_json::from_value(claim).expect("a claim"), &volumes).len()
         };
         assert_eq!((found("fast"), found("slow"), found("")), (1, 0, 0));
     }
@@ -392,7 +392,7 @@ mod tests {
         let found = |class: &str| {
             let claim =
                 json!({"metadata": {"name": "c"}, "spec": {"volumeAttributesClassName": class}});
-            volumes_for(&serde_json::from_value(claim).expect("a claim"), &volumes).len()
+            find_matching_volumes(&serde_json::from_value(claim).expect("a claim"), &volumes).len()
         };
         assert_eq!((found("gold"), found("silver"), found("")), (1, 0, 0));
     }

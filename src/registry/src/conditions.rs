@@ -7,7 +7,7 @@ use kontiki_api::names;
 use kontiki_api::object::{int, text};
 use serde_json::Value;
 
-use crate::validation::{Errors, add_invalid, not_supported};
+use crate::validation::{Errors, add_invalid, not_supported_unsorted};
 
 const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 const REASON_BYTES_MAX: usize = 1024;
@@ -25,7 +25,11 @@ pub(crate) fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[
         add_invalid(errors, &kind_at, kind, names::qualified_name(kind));
         let status = text(condition, &["status"]);
         if !STATUSES.contains(&status) {
-            errors.push(not_supported(&at.child("status"), status, &STATUSES));
+            errors.push(not_supported_unsorted(
+                &at.child("status"),
+                status,
+                &STATUSES,
+            ));
         }
         if let Some(generation) = int(condition, &["observedGeneration"]).filter(|g| *g < 0) {
             let at = at.child("observedGeneration");
@@ -83,7 +87,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     #[test]
     fn conditions_need_type_status_time_and_reason() {
@@ -91,7 +95,7 @@ mod tests {
             let mut errors = Errors::new();
             let conditions = conditions.as_array().expect("a list");
             validate_conditions(&mut errors, &Path::new("c"), conditions);
-            fields(&errors)
+            error_paths(&errors)
         };
         let valid = json!({"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z", "reason": "A:B"});
         assert!(errors(json!([valid])).is_empty());

@@ -50,7 +50,7 @@ pub(crate) fn default_int(v: &mut Value, key: &str, value: i64) {
 }
 
 /// Gives the field the value that it has in `old`, or removes it.
-pub(crate) fn restore(new: &mut Value, old: &Value, key: &str) {
+pub(crate) fn restore_field(new: &mut Value, old: &Value, key: &str) {
     let Some(m) = new.as_object_mut() else { return };
     match old.get(key) {
         Some(v) => {
@@ -62,7 +62,7 @@ pub(crate) fn restore(new: &mut Value, old: &Value, key: &str) {
     }
 }
 
-pub(crate) fn remove(v: &mut Value, key: &str) {
+pub(crate) fn remove_field(v: &mut Value, key: &str) {
     if let Some(m) = v.as_object_mut() {
         m.remove(key);
     }

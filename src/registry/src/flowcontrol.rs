@@ -13,7 +13,7 @@ use crate::validation::Errors;
 
 /// Validates that a mandatory FlowSchema or priority level has its predefined spec.
 pub(crate) fn validate_mandatory(errors: &mut Errors, plural: &str, object: &Value) {
-    let Some(predefined) = defaults::mandatory(plural, name(object)) else {
+    let Some(predefined) = defaults::mandatory_object(plural, name(object)) else {
         return;
     };
     let (mut predefined, mut spec) = (predefined["spec"].clone(), object["spec"].clone());
@@ -54,16 +54,16 @@ pub(crate) fn validate_condition_types(object: &Value) -> Errors {
     errors
 }
 
-/// Validates that the field, if set, is at least `least`.
+/// Validates that the field, if set, is at least `minimum`.
 pub(crate) fn validate_minimum(
     errors: &mut Errors,
     at: &Path,
     v: &Value,
     key: &str,
-    least: i64,
+    minimum: i64,
     why: &str,
 ) {
-    if let Some(n) = v.get(key).and_then(Value::as_i64).filter(|n| *n < least) {
+    if let Some(n) = v.get(key).and_then(Value::as_i64).filter(|n| *n < minimum) {
         errors.push(Error::invalid(&at.child(key), n, why));
     }
 }

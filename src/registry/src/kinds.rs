@@ -47,7 +47,9 @@ pub fn strategy(group: &str, plural: &str) -> &'static dyn Strategy {
         ("", "componentstatuses") => &core::componentstatus::ComponentStatus,
         ("", "configmaps") => &core::configmap::ConfigMap,
         ("", "endpoints") => &core::endpoints::Endpoints,
-        ("", "events") => &core::event::Event { strict: false },
+        ("", "events") => &core::event::Event {
+            is_events_group: false,
+        },
         ("", "limitranges") => &core::limitrange::LimitRange,
         ("", "namespaces") => &core::namespace::Namespace,
         ("", "nodes") => &core::node::Node,
@@ -101,7 +103,9 @@ pub fn strategy(group: &str, plural: &str) -> &'static dyn Strategy {
         }
         ("coordination.k8s.io", "leases") => &coordination::lease::Lease,
         ("discovery.k8s.io", "endpointslices") => &discovery::endpointslice::EndpointSlice,
-        ("events.k8s.io", "events") => &core::event::Event { strict: true },
+        ("events.k8s.io", "events") => &core::event::Event {
+            is_events_group: true,
+        },
         ("flowcontrol.apiserver.k8s.io", "flowschemas") => &flowcontrol::flowschema::FlowSchema,
         ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations") => {
             &flowcontrol::prioritylevelconfiguration::PriorityLevelConfiguration
@@ -239,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn hooks_accept_any_object_and_defaults_are_idempotent() {
+    fn strategies_do_not_panic_on_any_object_and_defaults_are_idempotent() {
         let seed = rand::random();
         eprintln!("seed {seed}");
         let mut rng = StdRng::seed_from_u64(seed);
@@ -264,7 +268,7 @@ mod tests {
                 assert!(
                     s.selectable_fields()
                         .iter()
-                        .all(|f| s.field(&o, f).is_some()),
+                        .all(|f| s.selectable_field_value(&o, f).is_some()),
                     "{}",
                     r.plural
                 );

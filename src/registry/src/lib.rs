@@ -21,7 +21,6 @@ mod apps;
 mod autoscaling;
 mod batch;
 mod certificates;
-mod claim_spec;
 mod conditions;
 mod conversion;
 mod coordination;
@@ -36,6 +35,7 @@ mod node_labels;
 mod pod_spec;
 mod policy;
 mod printers;
+mod pvc_spec;
 mod rbac;
 mod resource;
 mod scheduling;
@@ -47,13 +47,13 @@ mod unsupported;
 mod validation;
 mod workload;
 
-pub use admissionregistration::matchconditions::{ConditionVariables, MatchConditions};
-pub use admissionregistration::policyevaluation::{PolicyDecision, PolicyPatch, PolicyRefusal};
-pub use admissionregistration::policyexpressions::PolicyExpressions;
-pub use admissionregistration::policytypes::{
+pub use admissionregistration::match_conditions::{ConditionVariables, MatchConditions};
+pub use admissionregistration::policy_evaluation::{PolicyDecision, PolicyPatch, PolicyRefusal};
+pub use admissionregistration::policy_expressions::PolicyExpressions;
+pub use admissionregistration::policy_variables::PolicyVariables;
+pub use admissionregistration::type_checking::{
     ExpressionWarning, check_policy_types, type_checked_api_groups,
 };
-pub use admissionregistration::policyvariables::PolicyVariables;
 pub use apiextensions::customresource::{CustomResource, STANDARD_FINALIZERS};
 pub use autoscaling::scale::Scale;
 pub use certificates::certificatesigningrequest::parse_request as read_certificate_request;

@@ -5,7 +5,7 @@ use kontiki_api::object::{list, text};
 use serde_json::Value;
 
 /// The warning text for a label; `None` if the label is not deprecated.
-pub(crate) fn deprecation(label: &str) -> Option<&'static str> {
+pub(crate) fn node_label_deprecation(label: &str) -> Option<&'static str> {
     Some(match label {
         "beta.kubernetes.io/arch" => "deprecated since v1.14; use \"kubernetes.io/arch\" instead",
         "beta.kubernetes.io/os" => "deprecated since v1.14; use \"kubernetes.io/os\" instead",
@@ -28,13 +28,15 @@ pub(crate) fn deprecation(label: &str) -> Option<&'static str> {
 }
 
 /// Warnings for the terms of a node selector.
-pub(crate) fn term_warnings(at: &Path, terms: &[Value]) -> Vec<String> {
+pub(crate) fn deprecated_label_warnings(at: &Path, terms: &[Value]) -> Vec<String> {
     let mut out = Vec::new();
     for (i, term) in terms.iter().enumerate() {
         for (j, expression) in list(term, &["matchExpressions"]).iter().enumerate() {
             let key = text(expression, &["key"]);
             let at = at.index(i).child("matchExpressions").index(j).child("key");
-            out.extend(deprecation(key).map(|why| format!("{}: {key} is {why}", at.as_str())));
+            out.extend(
+                node_label_deprecation(key).map(|why| format!("{}: {key} is {why}", at.as_str())),
+            );
         }
     }
     out

@@ -17,6 +17,6 @@ pub(crate) mod volumes;
 pub(crate) mod warnings;
 
 pub(crate) use annotations::{validate_annotation_changes, validate_annotations};
-pub(crate) use defaults::{default_pod_spec, default_template};
+pub(crate) use defaults::{default_pod_spec, default_pod_template};
 pub(crate) use spec::{PodTemplateRules, validate_pod_spec, validate_pod_template};
-pub(crate) use warnings::{pod_warnings, template_warnings, workload_warnings};
+pub(crate) use warnings::{pod_warnings, template_and_name_warnings, template_warnings};

@@ -49,7 +49,7 @@ pub(crate) fn default_row(object: &Value) -> Vec<Value> {
 pub(crate) const NAME: Column = name_column(0);
 /// The name column for tables that show it only with `-o wide`.
 pub(crate) const WIDE_NAME: Column = name_column(1);
-pub(crate) const AGE: Column = string("Age", CREATED_DESCRIPTION);
+pub(crate) const AGE: Column = string_column("Age", CREATED_DESCRIPTION);
 
 /// The columns of tables that show only name and age.
 pub(crate) static NAME_AND_AGE: [Column; 2] = [NAME, AGE];
@@ -97,7 +97,7 @@ const fn name_column(priority: i32) -> Column {
 }
 
 /// A column with the name of an object.
-pub(crate) const fn reference(name: &'static str, description: &'static str) -> Column {
+pub(crate) const fn object_name_column(name: &'static str, description: &'static str) -> Column {
     Column {
         name: Cow::Borrowed(name),
         kind: Cow::Borrowed("string"),
@@ -107,7 +107,7 @@ pub(crate) const fn reference(name: &'static str, description: &'static str) -> 
     }
 }
 
-pub(crate) const fn string(name: &'static str, description: &'static str) -> Column {
+pub(crate) const fn string_column(name: &'static str, description: &'static str) -> Column {
     Column {
         name: Cow::Borrowed(name),
         kind: Cow::Borrowed("string"),
@@ -118,7 +118,7 @@ pub(crate) const fn string(name: &'static str, description: &'static str) -> Col
 }
 
 /// A text column that only `-o wide` shows.
-pub(crate) const fn wide(name: &'static str, description: &'static str) -> Column {
+pub(crate) const fn wide_column(name: &'static str, description: &'static str) -> Column {
     Column {
         name: Cow::Borrowed(name),
         kind: Cow::Borrowed("string"),
@@ -128,7 +128,7 @@ pub(crate) const fn wide(name: &'static str, description: &'static str) -> Colum
     }
 }
 
-pub(crate) const fn integer(name: &'static str, description: &'static str) -> Column {
+pub(crate) const fn integer_column(name: &'static str, description: &'static str) -> Column {
     Column {
         name: Cow::Borrowed(name),
         kind: Cow::Borrowed("integer"),
@@ -138,7 +138,7 @@ pub(crate) const fn integer(name: &'static str, description: &'static str) -> Co
     }
 }
 
-pub(crate) const fn boolean(name: &'static str, description: &'static str) -> Column {
+pub(crate) const fn boolean_column(name: &'static str, description: &'static str) -> Column {
     Column {
         name: Cow::Borrowed(name),
         kind: Cow::Borrowed("boolean"),
@@ -181,7 +181,7 @@ pub(crate) fn human_duration(seconds: i64) -> String {
 }
 
 /// The duration from a time of an object to `now`.
-pub(crate) fn since(time: &str, now: Timestamp) -> String {
+pub(crate) fn format_time_since(time: &str, now: Timestamp) -> String {
     match time.parse::<Timestamp>() {
         Ok(t) => human_duration(now.as_second() - t.as_second()),
         Err(_) => "<unknown>".into(),
@@ -189,7 +189,7 @@ pub(crate) fn since(time: &str, now: Timestamp) -> String {
 }
 
 pub(crate) fn age(object: &Value, now: Timestamp) -> Value {
-    since(text(object, &["metadata", "creationTimestamp"]), now).into()
+    format_time_since(text(object, &["metadata", "creationTimestamp"]), now).into()
 }
 
 /// Builds a row from the name of the object, the cells, and the object's age.
@@ -205,7 +205,7 @@ pub(crate) fn row_with_name_and_age<const N: usize>(
     row
 }
 
-pub(crate) fn number(object: &Value, path: &[&str]) -> Value {
+pub(crate) fn integer_cell(object: &Value, path: &[&str]) -> Value {
     get(object, path)
         .and_then(Value::as_i64)
         .unwrap_or(0)
@@ -213,7 +213,7 @@ pub(crate) fn number(object: &Value, path: &[&str]) -> Value {
 }
 
 /// The text, or `<none>` if it is empty.
-pub(crate) fn or_none(text: &str) -> Value {
+pub(crate) fn text_or_none(text: &str) -> Value {
     if text.is_empty() {
         "<none>".into()
     } else {
@@ -222,7 +222,7 @@ pub(crate) fn or_none(text: &str) -> Value {
 }
 
 /// The names and the images of the containers.
-pub(crate) fn containers(template: Option<&Value>) -> [Value; 2] {
+pub(crate) fn container_and_image_cells(template: Option<&Value>) -> [Value; 2] {
     let all = template.map_or(&[][..], |t| list(t, &["spec", "containers"]));
     let join = |key| {
         all.iter()
@@ -235,11 +235,11 @@ pub(crate) fn containers(template: Option<&Value>) -> [Value; 2] {
 }
 
 /// A label selector as text; `<none>` if it is empty.
-pub(crate) fn selector(selector: Option<&Value>) -> Value {
+pub(crate) fn selector_cell(selector: Option<&Value>) -> Value {
     let parsed = selector.and_then(|s| LabelSelector::deserialize(s).ok());
     match parsed.map(|s| s.to_selector()) {
         None => "<none>".into(),
-        Some(Ok(s)) => or_none(&s.to_string()),
+        Some(Ok(s)) => text_or_none(&s.to_string()),
         Some(Err(_)) => "<error>".into(),
     }
 }
@@ -253,7 +253,7 @@ pub(crate) fn format_labels(map: Option<&Value>) -> Value {
         .iter()
         .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
         .collect();
-    or_none(&pairs.join(","))
+    text_or_none(&pairs.join(","))
 }
 
 #[cfg(test)]
@@ -287,9 +287,9 @@ mod tests {
 
     #[test]
     fn a_missing_time_is_unknown() {
-        assert_eq!(since("", Timestamp::UNIX_EPOCH), "<unknown>");
+        assert_eq!(format_time_since("", Timestamp::UNIX_EPOCH), "<unknown>");
         assert_eq!(
-            since(
+            format_time_since(
                 "1970-01-01T00:00:00Z",
                 Timestamp::from_second(5).expect("valid")
             ),

@@ -71,7 +71,7 @@ pub struct KindOptions {
     /// Whether the validation of an object can take long.
     pub has_costly_validation: bool,
     /// How many times an update validates labels and annotations. Upstream reports each error that many times.
-    pub metadata_validation_passes_on_update: u8,
+    pub upstream_metadata_error_repeats: u8,
     /// The version in discovery's `storageVersionHash`, if upstream stores an older version than it serves. Clients of several servers
     /// compare the hashes.
     pub storage_version_for_hash: Option<&'static str>,
@@ -95,7 +95,7 @@ impl Default for KindOptions {
             deprecation_warning: None,
             has_spec_finalizers: false,
             has_costly_validation: false,
-            metadata_validation_passes_on_update: 3,
+            upstream_metadata_error_repeats: 3,
             storage_version_for_hash: None,
             unsupported: &[],
         }
@@ -207,7 +207,7 @@ pub trait Strategy: Send + Sync + 'static {
     }
 
     /// The reason why the object with this name cannot be deleted, if there is one.
-    fn forbids_deletion(&self, _name: &str) -> Option<&'static str> {
+    fn undeletable_reason(&self, _name: &str) -> Option<&'static str> {
         None
     }
 
@@ -224,7 +224,7 @@ pub trait Strategy: Send + Sync + 'static {
 
     /// The value of a selectable field other than `metadata.name` and `metadata.namespace`; `None` if the kind has no such
     /// field, and selectors that name it are refused.
-    fn field<'a>(&self, _object: &'a Value, _field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_field_value<'a>(&self, _object: &'a Value, _field: &str) -> Option<Cow<'a, str>> {
         None
     }
 
@@ -234,7 +234,7 @@ pub trait Strategy: Send + Sync + 'static {
     }
 
     /// The objects of its namespace that an object refers to, as `plural/name`. Called only for kinds with selectable fields.
-    fn references(&self, _object: &Value) -> Vec<String> {
+    fn referenced_objects(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }
 
@@ -255,7 +255,7 @@ pub trait Strategy: Send + Sync + 'static {
 
     /// Annotations that upstream adds while it encodes a whole object, and that are therefore missing in its
     /// `PartialObjectMetadata`.
-    fn encoded_annotations(&self) -> &'static [&'static str] {
+    fn annotations_not_in_partial_metadata(&self) -> &'static [&'static str] {
         &[]
     }
 }

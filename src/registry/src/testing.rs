@@ -9,27 +9,27 @@ use serde_json::Value;
 
 use crate::strategy::{Context, Strategy};
 
-static NONE: FakeObjectReader = FakeObjectReader(Vec::new());
+static NO_OBJECTS: FakeObjectReader = FakeObjectReader(Vec::new());
 
 /// The context of a request in an empty cluster.
 pub(crate) fn cx() -> Context<'static> {
-    with(&NONE)
+    cx_with_objects(&NO_OBJECTS)
 }
 
 /// The time of [`cx`].
 pub(crate) const NOW: &str = "2026-01-01T00:00:00Z";
 
-static SOMEONE: LazyLock<UserInfo> = LazyLock::new(|| UserInfo {
+static TEST_USER: LazyLock<UserInfo> = LazyLock::new(|| UserInfo {
     name: "someone".into(),
     groups: vec![AUTHENTICATED.into()],
     ..UserInfo::default()
 });
 
 /// The context of a request in a cluster with these objects.
-pub(crate) fn with(objects: &FakeObjectReader) -> Context<'_> {
+pub(crate) fn cx_with_objects(objects: &FakeObjectReader) -> Context<'_> {
     Context {
         namespace: "ns",
-        user: &SOMEONE,
+        user: &TEST_USER,
         subresource: "",
         now: NOW,
         dry_run: false,
@@ -38,7 +38,7 @@ pub(crate) fn with(objects: &FakeObjectReader) -> Context<'_> {
 }
 
 /// The field paths of the errors.
-pub(crate) fn fields(errors: &[Error]) -> Vec<String> {
+pub(crate) fn error_paths(errors: &[Error]) -> Vec<String> {
     errors.iter().map(|e| e.field.clone()).collect()
 }
 

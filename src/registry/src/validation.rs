@@ -13,7 +13,11 @@ use crate::fields::semantically_equal;
 pub(crate) type Errors = Vec<Error>;
 
 /// A `NotSupported` error that keeps the order of the supported values; `field::Error::not_supported` sorts them.
-pub(crate) fn not_supported(path: &Path, value: impl Into<Value>, supported: &[&str]) -> Error {
+pub(crate) fn not_supported_unsorted(
+    path: &Path,
+    value: impl Into<Value>,
+    supported: &[&str],
+) -> Error {
     let list: Vec<String> = supported.iter().map(|x| format!("{x:?}")).collect();
     Error::new(
         ErrorKind::NotSupported,
@@ -24,7 +28,7 @@ pub(crate) fn not_supported(path: &Path, value: impl Into<Value>, supported: &[&
 }
 
 /// An `Invalid` error with the value as upstream prints its Go type.
-pub(crate) fn invalid_formatted(
+pub(crate) fn invalid_with_go_value(
     path: &Path,
     value_text: String,
     detail: impl Into<String>,
@@ -61,14 +65,14 @@ pub(crate) fn validate_non_negative(errors: &mut Errors, path: &Path, v: &Value,
     if let Some(n) = v.get(key).and_then(Value::as_i64)
         && n < 0
     {
-        errors.push(Error::invalid(&path.child(key), n, NOT_NEGATIVE));
+        errors.push(Error::invalid(&path.child(key), n, NOT_NEGATIVE_MESSAGE));
     }
 }
 
-pub(crate) const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
-pub(crate) const PORT_RANGE: &str = "must be between 1 and 65535, inclusive";
+pub(crate) const NOT_NEGATIVE_MESSAGE: &str = "must be greater than or equal to 0";
+pub(crate) const PORT_RANGE_MESSAGE: &str = "must be between 1 and 65535, inclusive";
 
-pub(crate) fn is_port(n: i64) -> bool {
+pub(crate) fn is_valid_port(n: i64) -> bool {
     (1..=65535).contains(&n)
 }
 
@@ -283,7 +287,7 @@ pub(crate) fn validate_int_or_percent(errors: &mut Errors, at: &Path, v: Option<
             }
         }
         Some(Value::Number(n)) if n.as_i64().is_some_and(|n| n < 0) => {
-            errors.push(Error::invalid(at, n.as_i64(), NOT_NEGATIVE));
+            errors.push(Error::invalid(at, n.as_i64(), NOT_NEGATIVE_MESSAGE));
         }
         _ => {}
     }

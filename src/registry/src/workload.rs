@@ -9,13 +9,13 @@ use serde_json::Value;
 use crate::fields::get_field;
 use crate::pod_spec::{PodTemplateRules, validate_pod_template};
 use crate::validation::{
-    Errors, invalid_formatted, selector_is_empty, validate_immutable, validate_label_selector,
+    Errors, invalid_with_go_value, selector_is_empty, validate_immutable, validate_label_selector,
     validate_non_negative,
 };
 
 /// The names of a kind in upstream's error messages.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct WorkloadNames {
+pub(crate) struct KindNamesInErrors {
     /// The name in errors of the selector.
     pub(crate) selector: &'static str,
     /// The name in errors of the pod template.
@@ -23,7 +23,7 @@ pub(crate) struct WorkloadNames {
 }
 
 /// Deployments, ReplicaSets and ReplicationControllers share their messages.
-pub(crate) const REPLICASET_ERROR_WORDING: WorkloadNames = WorkloadNames {
+pub(crate) const REPLICASET_ERROR_WORDING: KindNamesInErrors = KindNamesInErrors {
     selector: "deployment",
     template: "ReplicaSet",
 };
@@ -32,7 +32,7 @@ pub(crate) fn validate_selector_and_template(
     errors: &mut Errors,
     at: &Path,
     spec: &Value,
-    names: WorkloadNames,
+    names: KindNamesInErrors,
 ) {
     let Some(parsed) = validate_selector(errors, at, spec, names) else {
         return;
@@ -45,7 +45,7 @@ pub(crate) fn validate_selector(
     errors: &mut Errors,
     at: &Path,
     spec: &Value,
-    names: WorkloadNames,
+    names: KindNamesInErrors,
 ) -> Option<kontiki_api::labels::Selector> {
     let path = at.child("selector");
     let Some(selector) = get_field(spec, "selector") else {
@@ -79,7 +79,7 @@ pub(crate) fn validate_workload_template(
     at: &Path,
     spec: &Value,
     selector: &kontiki_api::labels::Selector,
-    names: WorkloadNames,
+    names: KindNamesInErrors,
 ) {
     let at = at.child("template");
     let Some(template) = get_field(spec, "template") else {
@@ -183,9 +183,9 @@ pub(crate) fn validate_selector_unchanged(errors: &mut Errors, new: &Value, old:
 }
 
 /// The error for an unknown type of an update strategy; upstream shows the whole strategy as the value.
-pub(crate) fn unsupported_strategy(at: &Path, kind: &str, supported: &str) -> Error {
+pub(crate) fn unsupported_update_strategy_error(at: &Path, kind: &str, supported: &str) -> Error {
     let go_json = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(kind));
-    let mut e = invalid_formatted(at, go_json, supported);
+    let mut e = invalid_with_go_value(at, go_json, supported);
     e.kind = ErrorKind::NotSupported;
     e
 }

@@ -22,7 +22,7 @@ const PODS_MEASURED: usize = 4000;
 /// The numbers of pods that are placed before the measurement, to show that throughput does not depend on them.
 const PODS_PLACED: [usize; 2] = [0, 100_000];
 
-fn nodes() -> SchedulerCache {
+fn cache_with_nodes() -> SchedulerCache {
     let mut cache = SchedulerCache::default();
     for i in 0..NODES {
         let labels = json!({
@@ -73,7 +73,7 @@ fn main() {
     println!("{NODES} nodes, one thread, pods placed a second:");
     for placed in PODS_PLACED {
         for (name, spec) in &workloads {
-            let mut cache = nodes();
+            let mut cache = cache_with_nodes();
             for i in 0..placed {
                 let other = pod(
                     &format!("placed-{i}"),

@@ -102,15 +102,15 @@ pub struct SchedulerCache {
     nodes: Vec<NodeInfo>,
     by_name: HashMap<String, usize>,
     /// Unused entries of `nodes`.
-    free: Vec<usize>,
+    free_indexes: Vec<usize>,
     /// The index of each pod's node, by uid.
-    assigned: HashMap<String, usize>,
+    node_index_by_pod: HashMap<String, usize>,
     /// Labels by namespace.
     namespaces: HashMap<String, BTreeMap<String, String>>,
     /// Pods with a nominated node, by the node's name. They count as on this node for pods of the same or a lower priority.
-    nominated: HashMap<String, Vec<Arc<Pod>>>,
+    nominated_pods: HashMap<String, Vec<Arc<Pod>>>,
     /// The nominated node of each pod in `nominated`, by uid.
-    nominations: HashMap<String, String>,
+    nominated_node_by_pod: HashMap<String, String>,
     /// The number of nodes that have an image, by the image's hash.
     images: HashMap<u64, i64>,
     /// How many assigned pods use a PersistentVolumeClaim, by the claim's `namespace/name`.
@@ -118,17 +118,17 @@ pub struct SchedulerCache {
     terms: affinity_terms::AffinityTerms,
     pod_counts: RefCell<pod_counts::PodCounts>,
     /// The existing nodes, alternating between zones. Computed on demand, and dropped when nodes change.
-    order: RefCell<Option<Arc<[usize]>>>,
+    node_order: RefCell<Option<Arc<[usize]>>>,
     /// Domains by topology key. Computed on demand, and dropped when nodes change.
-    domains: RefCell<HashMap<String, Arc<TopologyDomains>>>,
+    topology_domains: RefCell<HashMap<String, Arc<TopologyDomains>>>,
     /// The nodes that fulfil the node selector, node affinity and tolerations of recent pods.
-    fulfilling: RefCell<node_criteria::MatchingNodesCache>,
+    matching_nodes: RefCell<node_criteria::MatchingNodesCache>,
 }
 
 impl SchedulerCache {
     /// The existing nodes, alternating between zones.
     pub fn nodes(&self) -> impl Iterator<Item = (&SchedulerNode, &NodeInfo)> {
-        let order = self.order();
+        let order = self.node_order();
         (0..order.len()).filter_map(move |i| {
             let info = &self.nodes[order[i]];
             Some((&**info.node.as_ref()?, info))
@@ -136,8 +136,8 @@ impl SchedulerCache {
     }
 
     /// The indices of the existing nodes, alternating between zones.
-    pub fn order(&self) -> Arc<[usize]> {
-        let mut order = self.order.borrow_mut();
+    pub fn node_order(&self) -> Arc<[usize]> {
+        let mut order = self.node_order.borrow_mut();
         order.get_or_insert_with(|| self.alternate_zones()).clone()
     }
 
@@ -164,11 +164,11 @@ impl SchedulerCache {
         self.by_name.get(name).map(|i| &self.nodes[*i])
     }
 
-    fn index_of(&mut self, name: &str) -> usize {
+    fn get_or_insert_index(&mut self, name: &str) -> usize {
         if let Some(index) = self.by_name.get(name) {
             return *index;
         }
-        let index = self.free.pop().unwrap_or_else(|| {
+        let index = self.free_indexes.pop().unwrap_or_else(|| {
             self.nodes.push(NodeInfo::default());
             self.nodes.len() - 1
         });
@@ -186,19 +186,19 @@ impl SchedulerCache {
         let info = &self.nodes[index];
         if info.node.is_none() && info.pods.is_empty() {
             self.by_name.remove(&info.name);
-            self.free.push(index);
+            self.free_indexes.push(index);
         }
     }
 
-    fn nodes_changed(&mut self) {
-        *self.order.get_mut() = None;
-        self.domains.get_mut().clear();
-        self.fulfilling.get_mut().clear();
+    fn invalidate_node_caches(&mut self) {
+        *self.node_order.get_mut() = None;
+        self.topology_domains.get_mut().clear();
+        self.matching_nodes.get_mut().clear();
     }
 
     /// Adds or updates a node.
     pub fn update_node(&mut self, node: Arc<SchedulerNode>) {
-        let index = self.index_of(&node.metadata.name);
+        let index = self.get_or_insert_index(&node.metadata.name);
         for image in &node.images {
             *self.images.entry(image.name_hash).or_default() += 1;
         }
@@ -206,9 +206,9 @@ impl SchedulerCache {
         self.remove_images(old.as_deref());
         let has_same_labels = |old: &SchedulerNode| old.metadata.labels == node.metadata.labels;
         if !old.as_deref().is_some_and(has_same_labels) {
-            self.nodes_changed();
+            self.invalidate_node_caches();
         } else if old.is_some_and(|old| old.taints != node.taints) {
-            self.fulfilling.get_mut().clear();
+            self.matching_nodes.get_mut().clear();
         }
         self.nodes[index].node = Some(node);
     }
@@ -235,13 +235,13 @@ impl SchedulerCache {
             let old = self.nodes[index].node.take();
             self.remove_images(old.as_deref());
             self.release_unused(index);
-            self.nodes_changed();
+            self.invalidate_node_caches();
         }
     }
 
     /// The domains of a topology key.
-    pub fn domains(&self, key: &str) -> Arc<TopologyDomains> {
-        let mut by_key = self.domains.borrow_mut();
+    pub fn topology_domains(&self, key: &str) -> Arc<TopologyDomains> {
+        let mut by_key = self.topology_domains.borrow_mut();
         if let Some(domains) = by_key.get(key) {
             return domains.clone();
         }
@@ -264,7 +264,9 @@ impl SchedulerCache {
         fulfils: impl Fn(&SchedulerNode) -> bool,
     ) -> Arc<[bool]> {
         let nodes = self.nodes.iter().map(|info| info.node.as_deref());
-        self.fulfilling.borrow_mut().get(criteria, nodes, fulfils)
+        self.matching_nodes
+            .borrow_mut()
+            .get(criteria, nodes, fulfils)
     }
 
     /// The number of pods on each node that match a filter.
@@ -273,7 +275,7 @@ impl SchedulerCache {
     }
 
     /// The affinity terms of assigned pods that select this pod, each with the number of pods per node that have the term.
-    pub fn terms_matching<'a>(
+    pub fn affinity_terms_selecting<'a>(
         &'a self,
         pod: &'a Pod,
     ) -> impl Iterator<Item = (&'a ExistingTerm, &'a NodeCounts)> + 'a {
@@ -291,27 +293,31 @@ impl SchedulerCache {
         self.remove_nomination(&pod.metadata.uid);
         if !pod.nominated_node_name.is_empty() {
             let (uid, node) = (&pod.metadata.uid, &pod.nominated_node_name);
-            self.nominations.insert(uid.clone(), node.clone());
-            let pods = self.nominated.entry(node.clone()).or_default();
+            self.nominated_node_by_pod.insert(uid.clone(), node.clone());
+            let pods = self.nominated_pods.entry(node.clone()).or_default();
             pods.push(pod.clone());
         }
     }
 
     fn remove_nomination(&mut self, uid: &str) {
-        let Some(node) = self.nominations.remove(uid) else {
+        let Some(node) = self.nominated_node_by_pod.remove(uid) else {
             return;
         };
-        if let Some(pods) = self.nominated.get_mut(&node) {
+        if let Some(pods) = self.nominated_pods.get_mut(&node) {
             pods.retain(|p| p.metadata.uid != uid);
             if pods.is_empty() {
-                self.nominated.remove(&node);
+                self.nominated_pods.remove(&node);
             }
         }
     }
 
     /// Removes and returns the pods of a lower priority that are nominated for a node. They may no longer fit there.
-    pub fn displace_nominated(&mut self, node: &str, priority: i32) -> Vec<Arc<Pod>> {
-        let pods = self.nominated.get(node).cloned().unwrap_or_default();
+    pub fn remove_lower_priority_nominations(
+        &mut self,
+        node: &str,
+        priority: i32,
+    ) -> Vec<Arc<Pod>> {
+        let pods = self.nominated_pods.get(node).cloned().unwrap_or_default();
         let displaced = pods.into_iter().filter(|p| p.spec.priority < priority);
         let displaced: Vec<Arc<Pod>> = displaced.collect();
         for pod in &displaced {
@@ -321,11 +327,11 @@ impl SchedulerCache {
     }
 
     /// The pods that are nominated for a node.
-    pub fn nominated(&self, node: &SchedulerNode) -> &[Arc<Pod>] {
-        if self.nominated.is_empty() {
+    pub fn nominated_pods(&self, node: &SchedulerNode) -> &[Arc<Pod>] {
+        if self.nominated_pods.is_empty() {
             return &[];
         }
-        let pods = self.nominated.get(&node.metadata.name);
+        let pods = self.nominated_pods.get(&node.metadata.name);
         pods.map_or(&[], Vec::as_slice)
     }
 
@@ -336,19 +342,20 @@ impl SchedulerCache {
             return;
         }
         self.unassign(&pod.metadata.uid);
-        let index = self.index_of(node);
+        let index = self.get_or_insert_index(node);
         self.pod_counts.get_mut().add(&pod, index, 1);
         self.terms.add(&pod, index, 1);
         for claim in claim_keys(&pod) {
             *self.used_claims.entry(claim).or_default() += 1;
         }
-        self.assigned.insert(pod.metadata.uid.clone(), index);
+        self.node_index_by_pod
+            .insert(pod.metadata.uid.clone(), index);
         self.nodes[index].add(pod);
     }
 
     /// Replaces a pod that is already on this node, if the update does not affect scheduling. Most updates change only the status.
     fn replace_equivalent(&mut self, pod: &Arc<Pod>, node: &str) -> bool {
-        let index = self.assigned.get(&pod.metadata.uid).copied();
+        let index = self.node_index_by_pod.get(&pod.metadata.uid).copied();
         let info = index.map(|i| &mut self.nodes[i]).filter(|i| i.name == node);
         let old = info.and_then(|i| {
             let mut pods = i.pods.iter_mut();
@@ -365,7 +372,7 @@ impl SchedulerCache {
 
     /// Removes a pod from its node. Returns the pod if it was assigned to one.
     pub fn unassign(&mut self, uid: &str) -> Option<Arc<Pod>> {
-        let index = self.assigned.remove(uid)?;
+        let index = self.node_index_by_pod.remove(uid)?;
         let pod = self.nodes[index].remove(uid)?;
         self.pod_counts.get_mut().add(&pod, index, -1);
         self.terms.add(&pod, index, -1);
@@ -389,7 +396,7 @@ impl SchedulerCache {
 
     /// The node to which a pod is assigned.
     pub fn node_of(&self, uid: &str) -> Option<&NodeInfo> {
-        self.assigned.get(uid).map(|i| &self.nodes[*i])
+        self.node_index_by_pod.get(uid).map(|i| &self.nodes[*i])
     }
 
     /// Stores the labels of a namespace, or removes a deleted one.

@@ -27,9 +27,9 @@ pub enum ClusterEvent {
     },
     /// An assigned pod was deleted or has terminated.
     PodRemoved(Arc<Pod>),
-    ClaimChanged(Arc<PersistentVolumeClaim>),
-    VolumeChanged,
-    ClassChanged(Arc<StorageClass>),
+    PvcChanged(Arc<PersistentVolumeClaim>),
+    PersistentVolumeChanged,
+    StorageClassChanged(Arc<StorageClass>),
     /// A CSINode, CSIDriver or CSIStorageCapacity has changed, or a VolumeAttachment was deleted.
     CsiChanged,
     ResourceClaimChanged(Arc<ResourceClaim>),

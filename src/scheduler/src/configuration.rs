@@ -21,7 +21,7 @@ const PERCENT_MAX: usize = 100;
 const WEIGHT_MAX: i64 = 100;
 const DEFAULT_PREEMPTION: &str = "DefaultPreemption";
 /// Upstream plugins that are built into the scheduling loop here. They cannot be disabled.
-const BUILT_IN: [&str; 3] = ["SchedulingGates", "PrioritySort", "DefaultBinder"];
+const ALWAYS_ENABLED_PLUGINS: [&str; 3] = ["SchedulingGates", "PrioritySort", "DefaultBinder"];
 
 /// A configuration is not valid.
 #[derive(Debug, thiserror::Error)]
@@ -205,7 +205,7 @@ pub fn parse(text: &str) -> Result<Vec<Profile>, ConfigurationError> {
     }
     let (mut names, mut profiles) = (BTreeSet::new(), Vec::new());
     for (i, raw) in raw_profiles.into_iter().enumerate() {
-        let profile = profile(i, raw, percentage)?;
+        let profile = parse_profile(i, raw, percentage)?;
         if !names.insert(profile.scheduler_name.clone()) {
             let path = format!("profiles[{i}].schedulerName");
             return Err(invalid(
@@ -218,7 +218,7 @@ pub fn parse(text: &str) -> Result<Vec<Profile>, ConfigurationError> {
     Ok(profiles)
 }
 
-fn profile(
+fn parse_profile(
     profile_index: usize,
     raw: RawProfile,
     percentage: usize,
@@ -258,7 +258,7 @@ fn profile(
         )?;
     }
     for config in raw.plugin_config {
-        configure(&mut out, profile_index, &config.name, config.args)?;
+        apply_plugin_args(&mut out, profile_index, &config.name, config.args)?;
     }
     Ok(out)
 }
@@ -272,7 +272,7 @@ fn change_plugins(
 ) -> Result<(), ConfigurationError> {
     for plugin in &set.disabled {
         let (is_wildcard, name) = (plugin.name == "*", plugin.name.as_str());
-        if !is_wildcard && name != DEFAULT_PREEMPTION && find(name).is_none() {
+        if !is_wildcard && name != DEFAULT_PREEMPTION && find_plugin(name).is_none() {
             return Err(invalid(format!("{path}.disabled"), not_supported(name)));
         }
         if is_filter {
@@ -293,10 +293,10 @@ fn change_plugins(
             profile.has_preemption = true;
             continue;
         }
-        if BUILT_IN.contains(&raw.name.as_str()) {
+        if ALWAYS_ENABLED_PLUGINS.contains(&raw.name.as_str()) {
             continue;
         }
-        let Some(plugin) = find(&raw.name) else {
+        let Some(plugin) = find_plugin(&raw.name) else {
             return Err(invalid(format!("{path}.enabled"), not_supported(&raw.name)));
         };
         if is_filter && defaults.filters.contains(&plugin) && !profile.filters.contains(&plugin) {
@@ -319,7 +319,7 @@ fn change_plugins(
     Ok(())
 }
 
-fn find(name: &str) -> Option<Plugin> {
+fn find_plugin(name: &str) -> Option<Plugin> {
     Plugin::ALL.iter().copied().find(|p| p.name() == name)
 }
 
@@ -327,7 +327,7 @@ fn not_supported(plugin: &str) -> String {
     format!("the plugin {plugin} does not exist, or cannot be changed")
 }
 
-fn configure(
+fn apply_plugin_args(
     profile: &mut Profile,
     profile_index: usize,
     plugin: &str,
@@ -341,11 +341,11 @@ fn configure(
         |field: &str| format!("profiles[{profile_index}].pluginConfig[{plugin}].args.{field}");
     match plugin {
         "NodeAffinity" => {
-            let args: NodeAffinityArgs = arguments(profile_index, plugin, args)?;
+            let args: NodeAffinityArgs = parse_args(profile_index, plugin, args)?;
             profile.added_affinity = args.added_affinity;
         }
         "InterPodAffinity" => {
-            let args: InterPodAffinityArgs = arguments(profile_index, plugin, args)?;
+            let args: InterPodAffinityArgs = parse_args(profile_index, plugin, args)?;
             let weight = args.hard_pod_affinity_weight.unwrap_or(1);
             if !(0..=WEIGHT_MAX).contains(&weight) {
                 return Err(invalid(
@@ -358,7 +358,7 @@ fn configure(
                 args.ignore_preferred_terms_of_existing_pods;
         }
         "PodTopologySpread" => {
-            let args: PodTopologySpreadArgs = arguments(profile_index, plugin, args)?;
+            let args: PodTopologySpreadArgs = parse_args(profile_index, plugin, args)?;
             let constraints = args.default_constraints;
             profile.default_constraints = match args.defaulting_type.as_deref() {
                 Some("List") => Some(constraints),
@@ -374,9 +374,9 @@ fn configure(
             };
         }
         "NodeResourcesFit" => {
-            let args: NodeResourcesFitArgs = arguments(profile_index, plugin, args)?;
+            let args: NodeResourcesFitArgs = parse_args(profile_index, plugin, args)?;
             if let Some(raw) = args.scoring_strategy {
-                profile.scoring_strategy = strategy(raw, &path("scoringStrategy"))?;
+                profile.scoring_strategy = parse_scoring_strategy(raw, &path("scoringStrategy"))?;
             }
         }
         _ => {
@@ -389,7 +389,7 @@ fn configure(
     Ok(())
 }
 
-fn arguments<T: DeserializeOwned + Default>(
+fn parse_args<T: DeserializeOwned + Default>(
     profile: usize,
     plugin: &str,
     args: Value,
@@ -404,7 +404,10 @@ fn arguments<T: DeserializeOwned + Default>(
     })
 }
 
-fn strategy(raw: RawStrategy, path: &str) -> Result<ScoringStrategy, ConfigurationError> {
+fn parse_scoring_strategy(
+    raw: RawStrategy,
+    path: &str,
+) -> Result<ScoringStrategy, ConfigurationError> {
     let kind = match raw.kind.as_deref().unwrap_or("LeastAllocated") {
         "LeastAllocated" => StrategyKind::LeastAllocated,
         "MostAllocated" => StrategyKind::MostAllocated,
@@ -459,7 +462,7 @@ fn strategy(raw: RawStrategy, path: &str) -> Result<ScoringStrategy, Configurati
 mod tests {
     use super::*;
 
-    fn with(profiles: &str) -> Result<Vec<Profile>, ConfigurationError> {
+    fn parse_with_header(profiles: &str) -> Result<Vec<Profile>, ConfigurationError> {
         parse(&format!(
             "apiVersion: {API_VERSION}\nkind: {KIND}\n{profiles}"
         ))
@@ -467,7 +470,7 @@ mod tests {
 
     #[test]
     fn profiles_differ_in_plugins_weights_and_arguments() {
-        let profiles = with(
+        let profiles = parse_with_header(
             "
 leaderElection: {leaderElect: true}
 percentageOfNodesToScore: 40
@@ -511,7 +514,10 @@ profiles:
         assert_eq!(packed.scoring_strategy.kind, StrategyKind::MostAllocated);
         assert_eq!(packed.scoring_strategy.resources, [("cpu".to_owned(), 3)]);
         assert_eq!(packed.default_constraints, Some(vec![]));
-        assert_eq!(with("").expect("it is valid"), [Profile::default()]);
+        assert_eq!(
+            parse_with_header("").expect("it is valid"),
+            [Profile::default()]
+        );
     }
 
     #[test]
@@ -551,7 +557,7 @@ profiles:
                 "needs points",
             ),
         ] {
-            let error = with(text).expect_err(text).to_string();
+            let error = parse_with_header(text).expect_err(text).to_string();
             assert!(error.contains(want), "{text}: {error}");
         }
         assert!(parse("apiVersion: v1\nkind: List").is_err());

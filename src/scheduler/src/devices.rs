@@ -29,14 +29,14 @@ pub struct AssumedAllocation {
     pub result: AllocationResult,
     /// The uid of the pod whose binding writes the allocation. `None` if a write got no response: it can still take effect until the claim
     /// changes, and the next binding repeats it.
-    pub writer: Option<String>,
+    pub binding_pod_uid: Option<String>,
 }
 
 /// The objects that the scheduling of pods with ResourceClaims depends on.
 #[derive(Debug, Default)]
 pub struct DeviceObjects {
     /// The claims to create for the extended resources of assumed pods, by the uid of the pod.
-    pub planned: HashMap<String, ExtendedClaim>,
+    pub planned_extended_claims: HashMap<String, ExtendedClaim>,
     /// The claims by namespace and name.
     claims: HashMap<String, Arc<ResourceClaim>>,
     classes: HashMap<String, Arc<DeviceClass>>,
@@ -46,7 +46,7 @@ pub struct DeviceObjects {
     /// The number of slices of each pool, by their `nodeName`. Slices without a `nodeName` are under the empty name.
     pools_by_node: HashMap<String, BTreeMap<PoolId, usize>>,
     /// The assumed allocations by the uid of their claim.
-    assumed: HashMap<String, AssumedAllocation>,
+    assumed_allocation: HashMap<String, AssumedAllocation>,
     usage: DeviceUsage,
     selectors: Mutex<HashMap<String, Result<Arc<DeviceSelector>, String>>>,
 }
@@ -68,22 +68,24 @@ impl DeviceObjects {
         let old = if is_deleted {
             self.claims.remove(&metadata.key())
         } else {
-            self.usage.add(claim.devices());
+            self.usage.add(claim.allocated_devices());
             self.claims.insert(metadata.key(), claim.clone())
         };
         let Some(old) = old else { return false };
-        self.usage.remove(old.devices());
+        self.usage.remove(old.allocated_devices());
         let is_gone = is_deleted || old.metadata.uid != metadata.uid;
-        let mut is_freed =
-            !old.devices().is_empty() && (is_gone || old.devices() != claim.devices());
+        let mut is_freed = !old.allocated_devices().is_empty()
+            && (is_gone || old.allocated_devices() != claim.allocated_devices());
         let is_changed = old.metadata.resource_version != metadata.resource_version;
-        let is_decided = |a: &AssumedAllocation| {
-            is_gone || claim.status.allocation.is_some() || a.writer.is_none() && is_changed
+        let is_obsolete = |a: &AssumedAllocation| {
+            is_gone
+                || claim.status.allocation.is_some()
+                || a.binding_pod_uid.is_none() && is_changed
         };
-        if self.assumed(&old).is_some_and(is_decided)
+        if self.assumed_allocation(&old).is_some_and(is_obsolete)
             && let Some(assumed) = self.forget_assumed(&old.metadata.uid)
         {
-            is_freed |= assumed.result.devices.results != claim.devices();
+            is_freed |= assumed.result.devices.results != claim.allocated_devices();
         }
         is_freed
     }
@@ -128,7 +130,7 @@ impl DeviceObjects {
     }
 
     /// The pools with devices for a node, by driver and name. Pools whose devices have no binding conditions come first.
-    fn pools_of(&self, node: &ObjectMeta) -> Vec<(&PoolId, &Pool)> {
+    fn pools_for_node(&self, node: &ObjectMeta) -> Vec<(&PoolId, &Pool)> {
         let pools_on = |name: &str| self.pools_by_node.get(name).into_iter().flatten();
         let ids: BTreeSet<&PoolId> = pools_on(&node.name)
             .chain(pools_on(""))
@@ -137,42 +139,43 @@ impl DeviceObjects {
         let pools = ids
             .into_iter()
             .filter_map(|id| self.pools.get_key_value(id));
-        let mut pools: Vec<_> = pools.filter(|(_, p)| p.serves(node)).collect();
+        let mut pools: Vec<_> = pools.filter(|(_, p)| p.is_available_on(node)).collect();
         pools.sort_by_key(|(_, p)| p.content().has_binding_conditions);
         pools
     }
 
     /// The allocation that is being written for a claim.
-    pub fn assumed(&self, claim: &ResourceClaim) -> Option<&AssumedAllocation> {
-        self.assumed.get(&claim.metadata.uid)
+    pub fn assumed_allocation(&self, claim: &ResourceClaim) -> Option<&AssumedAllocation> {
+        self.assumed_allocation.get(&claim.metadata.uid)
     }
 
     /// Counts the devices of an allocation as in use until the claim shows an allocation.
-    pub fn assume(&mut self, claim_uid: &str, assumed: AssumedAllocation) {
+    pub fn assume_allocation(&mut self, claim_uid: &str, assumed: AssumedAllocation) {
         self.forget_assumed(claim_uid);
         self.usage.add(&assumed.result.devices.results);
-        self.assumed.insert(claim_uid.to_owned(), assumed);
+        self.assumed_allocation
+            .insert(claim_uid.to_owned(), assumed);
     }
 
     /// Frees the devices of an allocation that was not written.
     pub fn forget_assumed(&mut self, claim_uid: &str) -> Option<AssumedAllocation> {
-        let assumed = self.assumed.remove(claim_uid)?;
+        let assumed = self.assumed_allocation.remove(claim_uid)?;
         self.usage.remove(&assumed.result.devices.results);
         Some(assumed)
     }
 
     /// Frees the devices of the assumed allocations that this pod's binding has not written.
-    pub fn release(&mut self, pod_uid: &str) {
-        self.planned.remove(pod_uid);
+    pub fn release_assumed_for_pod(&mut self, pod_uid: &str) {
+        self.planned_extended_claims.remove(pod_uid);
         let released = self
-            .assumed
-            .extract_if(|_, a| a.writer.as_deref() == Some(pod_uid));
+            .assumed_allocation
+            .extract_if(|_, a| a.binding_pod_uid.as_deref() == Some(pod_uid));
         for (_, assumed) in released {
             self.usage.remove(&assumed.result.devices.results);
         }
     }
 
-    fn selector(&self, expression: &str) -> Result<Arc<DeviceSelector>, String> {
+    fn compiled_selector(&self, expression: &str) -> Result<Arc<DeviceSelector>, String> {
         let mut cached = self.selectors.lock();
         if let Some(known) = cached.get(expression) {
             return known.clone();

@@ -11,7 +11,7 @@ pub struct ExtendedRequest {
     /// The position of the container, with init containers first.
     pub(crate) container_index: usize,
     /// Whether the container is an init container that exits before the next container starts.
-    pub(crate) is_short_lived: bool,
+    pub(crate) is_regular_init_container: bool,
     pub(crate) resource: String,
     /// The position of the resource among the container's requests.
     pub(crate) resource_index: usize,
@@ -25,15 +25,16 @@ impl ExtendedRequest {
         containers: impl Iterator<Item = (&'a str, &'a ResourceList, bool)>,
     ) -> Vec<ExtendedRequest> {
         let mut extended = Vec::new();
-        for (container_index, (name, requests, is_short_lived)) in containers.enumerate() {
-            let amounts = Resources::read(requests).extended;
+        for (container_index, (name, requests, is_regular_init_container)) in containers.enumerate()
+        {
+            let amounts = Resources::from_list(requests).extended;
             for (resource_index, resource) in requests.keys().enumerate() {
                 let count = amounts.get(resource).copied().unwrap_or(0);
                 if count > 0 && resource.contains('/') {
                     extended.push(ExtendedRequest {
                         container: name.to_owned(),
                         container_index,
-                        is_short_lived,
+                        is_regular_init_container,
                         resource: resource.clone(),
                         resource_index,
                         count,
@@ -44,16 +45,16 @@ impl ExtendedRequest {
         extended
     }
 
-    pub(crate) fn name(&self) -> String {
+    pub(crate) fn request_name(&self) -> String {
         let (container, resource) = (self.container_index, self.resource_index);
         format!("container-{container}-request-{resource}")
     }
 
-    pub(crate) fn mapped_to(&self, request: &ExtendedRequest) -> RequestMapping {
+    pub(crate) fn request_mapping(&self, request: &ExtendedRequest) -> RequestMapping {
         RequestMapping {
             container_name: self.container.clone(),
             resource_name: self.resource.clone(),
-            request_name: request.name(),
+            request_name: request.request_name(),
         }
     }
 }

@@ -72,7 +72,7 @@ struct SchedulerInformers {
     nodes: Informer<node::SchedulerNode>,
     namespaces: Informer<schedule_one::Namespace>,
     services: Informer<cache::Service>,
-    budgets: Informer<preemption::PodDisruptionBudget>,
+    disruption_budgets: Informer<preemption::PodDisruptionBudget>,
     storage: StorageInformers,
     resource_claims: Informer<ResourceClaim>,
     device_classes: Informer<DeviceClass>,
@@ -92,21 +92,24 @@ struct StorageInformers {
 }
 
 impl SchedulerInformers {
-    fn new(informers: &SharedInformerFactory, until: &CancellationToken) -> SchedulerInformers {
+    fn new(
+        informers: &SharedInformerFactory,
+        handlers_until: &CancellationToken,
+    ) -> SchedulerInformers {
         fn get<V: View>(
-            (informers, until): (&SharedInformerFactory, &CancellationToken),
+            (informers, handlers_until): (&SharedInformerFactory, &CancellationToken),
             (group, plural): (&str, &str),
         ) -> Informer<V> {
             let resource = by_name(group, "v1", plural).expect("the resource is in the catalogue");
-            informers.get(resource, Selection::default(), until)
+            informers.get(resource, Selection::default(), handlers_until)
         }
-        let source = (informers, until);
+        let source = (informers, handlers_until);
         SchedulerInformers {
             pods: get(source, ("", "pods")),
             nodes: get(source, ("", "nodes")),
             namespaces: get(source, ("", "namespaces")),
             services: get(source, ("", "services")),
-            budgets: get(source, ("policy", "poddisruptionbudgets")),
+            disruption_budgets: get(source, ("policy", "poddisruptionbudgets")),
             resource_claims: get(source, ("resource.k8s.io", "resourceclaims")),
             device_classes: get(source, ("resource.k8s.io", "deviceclasses")),
             resource_slices: get(source, ("resource.k8s.io", "resourceslices")),
@@ -129,7 +132,7 @@ impl SchedulerInformers {
             self.nodes.wait_for_sync(),
             self.namespaces.wait_for_sync(),
             self.services.wait_for_sync(),
-            self.budgets.wait_for_sync(),
+            self.disruption_budgets.wait_for_sync(),
             self.resource_claims.wait_for_sync(),
             self.device_classes.wait_for_sync(),
             self.resource_slices.wait_for_sync(),

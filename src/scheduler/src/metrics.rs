@@ -13,8 +13,8 @@ type Labels = [(&'static str, &'static str); 1];
 #[derive(Clone, Debug)]
 pub(crate) struct SchedulerMetrics {
     attempts: Family<Labels, Counter>,
-    seconds: Histogram,
-    pending: Family<Labels, Gauge>,
+    attempt_seconds: Histogram,
+    pending_pods: Family<Labels, Gauge>,
 }
 
 impl SchedulerMetrics {
@@ -26,12 +26,12 @@ impl SchedulerMetrics {
                 "Attempts to schedule pods, by result.",
                 Family::default(),
             ),
-            seconds: metrics.register(
+            attempt_seconds: metrics.register(
                 "scheduler_scheduling_attempt_duration_seconds",
                 "Time from the start of the scheduling attempt to the response to the binding.",
                 seconds,
             ),
-            pending: metrics.register(
+            pending_pods: metrics.register(
                 "scheduler_pending_pods",
                 "Pods without a node, by queue.",
                 Family::default(),
@@ -39,18 +39,18 @@ impl SchedulerMetrics {
         }
     }
 
-    pub(crate) fn attempt(&self, result: &'static str, took: Duration) {
+    pub(crate) fn record_attempt(&self, result: &'static str, took: Duration) {
         self.attempts.get_or_create(&[("result", result)]).inc();
-        self.seconds.observe(took.as_secs_f64());
+        self.attempt_seconds.observe(took.as_secs_f64());
     }
 
-    pub(crate) fn pending(&self, (ready, backoff, unschedulable): (usize, usize, usize)) {
+    pub(crate) fn pending_pods(&self, (ready, backoff, unschedulable): (usize, usize, usize)) {
         for (queue, n) in [
             ("active", ready),
             ("backoff", backoff),
             ("unschedulable", unschedulable),
         ] {
-            self.pending
+            self.pending_pods
                 .get_or_create(&[("queue", queue)])
                 .set(i64::try_from(n).unwrap_or(i64::MAX));
         }

@@ -46,7 +46,7 @@ impl SchedulerNode {
     }
 
     /// Whether a field that plugins read differs. Heartbeats do not change any.
-    pub fn differs(&self, other: &SchedulerNode) -> bool {
+    pub fn differs_for_scheduling(&self, other: &SchedulerNode) -> bool {
         self.unschedulable != other.unschedulable
             || self.taints != other.taints
             || self.allocatable != other.allocatable
@@ -113,7 +113,7 @@ impl From<RawNode> for SchedulerNode {
             metadata,
             unschedulable: raw.spec.unschedulable,
             taints: raw.spec.taints,
-            allocatable: Resources::read(&raw.status.allocatable),
+            allocatable: Resources::from_list(&raw.status.allocatable),
             pods_max: pods.map_or(0, kontiki_api::Quantity::units),
         }
     }

@@ -112,7 +112,7 @@ pub struct Rejection {
     /// Upstream's messages.
     pub reasons: Reasons,
     /// Whether the pod could fit if other pods were deleted from the node.
-    pub is_resolvable: bool,
+    pub is_resolvable_by_preemption: bool,
 }
 
 /// The messages of a rejection. Most are constants, because thousands of nodes can be rejected with the same message.
@@ -120,7 +120,7 @@ pub struct Rejection {
 #[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum Reasons {
     One(&'static str),
-    Some(Vec<Cow<'static, str>>),
+    Many(Vec<Cow<'static, str>>),
 }
 
 impl Reasons {
@@ -128,7 +128,7 @@ impl Reasons {
     pub fn iter(&self) -> impl Iterator<Item = &str> {
         let (one, some) = match self {
             Reasons::One(text) => (Some(*text), &[][..]),
-            Reasons::Some(texts) => (None, texts.as_slice()),
+            Reasons::Many(texts) => (None, texts.as_slice()),
         };
         one.into_iter().chain(some.iter().map(|text| &**text))
     }
@@ -140,24 +140,24 @@ impl Rejection {
         Rejection {
             plugin,
             reasons: Reasons::One(reason),
-            is_resolvable: true,
+            is_resolvable_by_preemption: true,
         }
     }
 
     /// A rejection that preemption cannot resolve (upstream's `UnschedulableAndUnresolvable`).
     pub fn unresolvable(plugin: Plugin, reason: &'static str) -> Rejection {
         Rejection {
-            is_resolvable: false,
+            is_resolvable_by_preemption: false,
             ..Rejection::unschedulable(plugin, reason)
         }
     }
 
     /// The rejection of all nodes because of the pod itself (upstream's plugins reject it in `PreFilter`).
-    pub fn for_pod(plugin: Plugin, reason: String) -> Rejection {
+    pub fn unresolvable_with_message(plugin: Plugin, reason: String) -> Rejection {
         Rejection {
             plugin,
-            reasons: Reasons::Some(vec![reason.into()]),
-            is_resolvable: false,
+            reasons: Reasons::Many(vec![reason.into()]),
+            is_resolvable_by_preemption: false,
         }
     }
 }
@@ -170,10 +170,10 @@ pub struct CycleState<'a> {
     profile: &'a Profile,
     /// The filters that can reject a node for this pod.
     filters: Arc<[Plugin]>,
-    restrictions: volume_restrictions::PreFilterState,
-    limits: node_volume_limits::PreFilterState,
-    volumes: Arc<volume_binding::PreFilterState>,
-    zones: Arc<volume_zone::PreFilterState>,
+    volume_restrictions: volume_restrictions::PreFilterState,
+    volume_limits: node_volume_limits::PreFilterState,
+    volume_binding: Arc<volume_binding::PreFilterState>,
+    volume_zones: Arc<volume_zone::PreFilterState>,
     spread: pod_topology_spread::PreFilterState,
     affinity: inter_pod_affinity::PreFilterState,
     /// `None` for pods without ResourceClaims.
@@ -199,26 +199,28 @@ impl<'a> CycleState<'a> {
             cache,
             profile,
             filters: Arc::default(),
-            restrictions: volume_restrictions::PreFilterState::default(),
-            limits: node_volume_limits::PreFilterState::default(),
-            volumes: Arc::default(),
-            zones: Arc::default(),
+            volume_restrictions: volume_restrictions::PreFilterState::default(),
+            volume_limits: node_volume_limits::PreFilterState::default(),
+            volume_binding: Arc::default(),
+            volume_zones: Arc::default(),
             spread: pod_topology_spread::PreFilterState::default(),
             affinity: inter_pod_affinity::PreFilterState::default(),
             devices: None,
         };
         if !pod.spec.pvcs.is_empty() {
             if is_enabled(Plugin::VolumeRestrictions) {
-                state.restrictions = volume_restrictions::PreFilterState::new(pod, cache)?;
+                state.volume_restrictions = volume_restrictions::PreFilterState::new(pod, cache)?;
             }
             if is_enabled(Plugin::NodeVolumeLimits) {
-                state.limits = node_volume_limits::PreFilterState::new(pod, &cache.storage);
+                state.volume_limits = node_volume_limits::PreFilterState::new(pod, &cache.storage);
             }
             if is_enabled(Plugin::VolumeBinding) {
-                state.volumes = Arc::new(volume_binding::PreFilterState::new(pod, &cache.storage)?);
+                state.volume_binding =
+                    Arc::new(volume_binding::PreFilterState::new(pod, &cache.storage)?);
             }
             if is_enabled(Plugin::VolumeZone) {
-                state.zones = Arc::new(volume_zone::PreFilterState::new(pod, &cache.storage)?);
+                state.volume_zones =
+                    Arc::new(volume_zone::PreFilterState::new(pod, &cache.storage)?);
             }
         }
         if is_enabled(Plugin::PodTopologySpread) {
@@ -243,7 +245,7 @@ impl<'a> CycleState<'a> {
             Plugin::NodeName => !self.pod.node_name.is_empty(),
             Plugin::NodeAffinity => {
                 self.profile.added_affinity.required.is_some()
-                    || !node_affinity::matches_all(self.pod)
+                    || !node_affinity::matches_all_nodes(self.pod)
             }
             Plugin::NodePorts => !spec.host_ports.is_empty(),
             Plugin::VolumeRestrictions => !spec.disks.is_empty() || !spec.pvcs.is_empty(),
@@ -286,10 +288,10 @@ impl<'a> CycleState<'a> {
                         d.claimed_resources(node),
                     )?,
                 },
-                Plugin::VolumeRestrictions => self.restrictions.filter(pod, info)?,
-                Plugin::NodeVolumeLimits => self.limits.filter(info, &self.cache.storage)?,
-                Plugin::VolumeBinding => self.volumes.filter(node, &self.cache.storage)?,
-                Plugin::VolumeZone => self.zones.filter(node)?,
+                Plugin::VolumeRestrictions => self.volume_restrictions.filter(pod, info)?,
+                Plugin::NodeVolumeLimits => self.volume_limits.filter(info, &self.cache.storage)?,
+                Plugin::VolumeBinding => self.volume_binding.filter(node, &self.cache.storage)?,
+                Plugin::VolumeZone => self.volume_zones.filter(node)?,
                 Plugin::PodTopologySpread => self.spread.filter(info.index)?,
                 Plugin::InterPodAffinity => self.affinity.filter(info.index)?,
                 Plugin::DynamicResources => {
@@ -309,7 +311,7 @@ impl<'a> CycleState<'a> {
         let nominated = info
             .node
             .as_deref()
-            .map_or(&[][..], |n| self.cache.nominated(n));
+            .map_or(&[][..], |n| self.cache.nominated_pods(n));
         let mut competing = nominated.iter().filter(|p| {
             p.metadata.uid != self.pod.metadata.uid && p.spec.priority >= self.pod.spec.priority
         });
@@ -317,7 +319,7 @@ impl<'a> CycleState<'a> {
             let (mut state, mut info) = (self.clone(), info.clone());
             for p in std::iter::once(first).chain(competing) {
                 info.add(p.clone());
-                state.count_pod(p, info.index, 1);
+                state.adjust_for_pod(p, info.index, 1);
             }
             state.filter(&info)?;
         }
@@ -325,16 +327,16 @@ impl<'a> CycleState<'a> {
     }
 
     /// An error of the pod itself that was found while nodes were filtered.
-    pub fn failure(&self) -> Option<Rejection> {
-        self.devices.as_ref()?.failure()
+    pub fn pod_rejection(&self) -> Option<Rejection> {
+        self.devices.as_ref()?.pod_rejection()
     }
 
-    /// Adds (`n` is 1) or removes (`n` is -1) another pod on a node in this state, without changing the cache.
-    pub fn count_pod(&mut self, other: &Pod, node: usize, n: i64) {
-        self.restrictions.count_pod(self.pod, other, n);
-        self.spread.count_pod(other, node, n);
+    /// Adds (`delta` is 1) or removes (`delta` is -1) another pod on a node in this state, without changing the cache.
+    pub fn adjust_for_pod(&mut self, other: &Pod, node: usize, delta: i64) {
+        self.volume_restrictions.count_pod(self.pod, other, delta);
+        self.spread.count_pod(other, node, delta);
         self.affinity
-            .count_pod(self.pod, other, (node, n), self.cache);
+            .count_pod(self.pod, other, (node, delta), self.cache);
     }
 
     /// The scores of feasible nodes: the weighted sums of the plugins' scores.
@@ -343,15 +345,15 @@ impl<'a> CycleState<'a> {
         for (plugin, weight) in &self.profile.scores {
             let scores = match plugin {
                 Plugin::NodeResourcesFit => {
-                    each(nodes, |n, i| self.profile.scoring_strategy.score(pod, n, i))
+                    score_each(nodes, |n, i| self.profile.scoring_strategy.score(pod, n, i))
                 }
-                Plugin::NodeResourcesBalancedAllocation => each(nodes, |n, i| {
+                Plugin::NodeResourcesBalancedAllocation => score_each(nodes, |n, i| {
                     node_resources_balanced_allocation::score(pod, n, i)
                 }),
-                Plugin::TaintToleration => {
-                    reversed(each(nodes, |n, _| taint_toleration::score(pod, n)))
-                }
-                Plugin::NodeAffinity => scaled(each(nodes, |n, _| {
+                Plugin::TaintToleration => normalize_scores_reversed(score_each(nodes, |n, _| {
+                    taint_toleration::score(pod, n)
+                })),
+                Plugin::NodeAffinity => normalize_scores(score_each(nodes, |n, _| {
                     node_affinity::score(pod, n, self.profile)
                 })),
                 Plugin::ImageLocality => image_locality::score(pod, nodes, self.cache),
@@ -362,7 +364,9 @@ impl<'a> CycleState<'a> {
                     inter_pod_affinity::score(pod, nodes, self.cache, self.profile)
                 }
                 Plugin::DynamicResources => match &self.devices {
-                    Some(devices) => scaled(each(nodes, |_, i| devices.score(i.index))),
+                    Some(devices) => {
+                        normalize_scores(score_each(nodes, |_, i| devices.score(i.index)))
+                    }
                     None => continue,
                 },
                 _ => continue,
@@ -376,13 +380,13 @@ impl<'a> CycleState<'a> {
 }
 
 /// The score of each node.
-fn each(nodes: &[&NodeInfo], score: impl Fn(&SchedulerNode, &NodeInfo) -> i64) -> Vec<i64> {
+fn score_each(nodes: &[&NodeInfo], score: impl Fn(&SchedulerNode, &NodeInfo) -> i64) -> Vec<i64> {
     let score_node = |info: &&NodeInfo| info.node.as_deref().map_or(0, |node| score(node, info));
     nodes.iter().map(score_node).collect()
 }
 
 /// Scales scores so that the highest becomes [`SCORE_MAX`].
-fn scaled(scores: Vec<i64>) -> Vec<i64> {
+fn normalize_scores(scores: Vec<i64>) -> Vec<i64> {
     let highest = scores.iter().copied().max().unwrap_or(0);
     if highest <= 0 {
         return scores;
@@ -394,7 +398,7 @@ fn scaled(scores: Vec<i64>) -> Vec<i64> {
 }
 
 /// Scales scores in reverse: 0 becomes [`SCORE_MAX`], and the highest becomes 0.
-fn reversed(scores: Vec<i64>) -> Vec<i64> {
+fn normalize_scores_reversed(scores: Vec<i64>) -> Vec<i64> {
     let highest = scores.iter().copied().max().unwrap_or(0);
     if highest == 0 {
         return vec![SCORE_MAX; scores.len()];
@@ -429,7 +433,7 @@ pub(crate) mod testing {
     }
 
     /// A cache with these nodes and pods.
-    pub(crate) fn cluster(nodes: Vec<SchedulerNode>, pods: Vec<(Pod, &str)>) -> SchedulerCache {
+    pub(crate) fn cache_with(nodes: Vec<SchedulerNode>, pods: Vec<(Pod, &str)>) -> SchedulerCache {
         let mut c = SchedulerCache::default();
         for n in nodes {
             c.update_node(Arc::new(n));
@@ -441,7 +445,7 @@ pub(crate) mod testing {
     }
 
     /// The filters' results for a pod on all nodes.
-    pub(crate) fn fits(pod: &Pod, cache: &SchedulerCache) -> Vec<bool> {
+    pub(crate) fn fits_by_node(pod: &Pod, cache: &SchedulerCache) -> Vec<bool> {
         let profile = Profile::default();
         let state = CycleState::new(pod, cache, &profile).expect("the pod passes the pre-filters");
         cache
@@ -451,7 +455,7 @@ pub(crate) mod testing {
     }
 
     /// A node without pods.
-    pub(crate) fn empty(node: SchedulerNode) -> (SchedulerNode, NodeInfo) {
+    pub(crate) fn node_without_pods(node: SchedulerNode) -> (SchedulerNode, NodeInfo) {
         let info = NodeInfo {
             node: Some(Arc::new(node.clone())),
             ..NodeInfo::default()

@@ -41,9 +41,9 @@ pub struct Pod {
     /// Whether the pod is terminating as a victim of preemption.
     pub is_preempted: bool,
     /// The hashes of the images of containers, init containers and image volumes. Empty once the pod is bound.
-    pub images: Vec<u64>,
+    pub image_hashes: Vec<u64>,
     /// The number of containers and init containers.
-    pub containers: usize,
+    pub container_count: usize,
     /// The containers' requests for extended resources. Empty once the pod is bound.
     pub extended_requests: Vec<ExtendedRequest>,
 }
@@ -149,7 +149,7 @@ struct RawSpec {
     priority: Option<i32>,
     preemption_policy: Option<String>,
     #[serde(deserialize_with = "null_is_default")]
-    scheduling_gates: Vec<Gate>,
+    scheduling_gates: Vec<RawSchedulingGate>,
     #[serde(deserialize_with = "null_is_default")]
     containers: Vec<RawContainer>,
     #[serde(deserialize_with = "null_is_default")]
@@ -174,7 +174,7 @@ struct RawSpec {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Gate {
+struct RawSchedulingGate {
     name: String,
 }
 
@@ -237,7 +237,7 @@ struct RawContainerStatus {
 
 impl RawStatus {
     /// Whether the node can never satisfy the requested resize.
-    fn is_infeasible(&self) -> bool {
+    fn is_resize_infeasible(&self) -> bool {
         let marks_infeasible =
             |c: &Value| c["type"] == "PodResizePending" && c["reason"] == "Infeasible";
         self.conditions.iter().any(marks_infeasible)
@@ -245,7 +245,7 @@ impl RawStatus {
 
     /// The effective requests: for each resource the maximum of requested, allocated and actual. Infeasible requests do
     /// not count.
-    fn effective(
+    fn effective_requests(
         &self,
         requested_list: &ResourceList,
         allocated: &ResourceList,
@@ -256,7 +256,7 @@ impl RawStatus {
         };
         let amount = |text: &str| text.parse::<Quantity>().unwrap_or(Quantity::ZERO);
         let mut out = ResourceList::new();
-        let requested_list = Some(requested_list).filter(|_| !self.is_infeasible());
+        let requested_list = Some(requested_list).filter(|_| !self.is_resize_infeasible());
         let lists = [Some(&actual.requests), Some(allocated), requested_list];
         for (name, text) in lists.into_iter().flatten().flatten() {
             if out.get(name).is_none_or(|have| amount(text) > amount(have)) {
@@ -267,7 +267,7 @@ impl RawStatus {
     }
 }
 
-fn requests(
+fn container_requests(
     containers: &[RawContainer],
     (status, reported): (&RawStatus, &[RawContainerStatus]),
     read: impl Fn(&ResourceList) -> Resources,
@@ -276,14 +276,16 @@ fn requests(
         .iter()
         .map(|c| {
             let requested_list = &c.resources.requests;
-            let reported = reported.iter().find(|h| h.name == c.name);
+            let reported = reported
+                .iter()
+                .find(|container_status| container_status.name == c.name);
             let requests = reported.map_or_else(
                 || read(requested_list),
-                |h| {
-                    read(&status.effective(
+                |container_status| {
+                    read(&status.effective_requests(
                         requested_list,
-                        &h.allocated_resources,
-                        h.resources.as_ref(),
+                        &container_status.allocated_resources,
+                        container_status.resources.as_ref(),
                     ))
                 },
             );
@@ -295,30 +297,30 @@ fn requests(
         .collect()
 }
 
-fn request(
+fn total_request(
     spec: &RawSpec,
     status: &RawStatus,
     read: impl Fn(&ResourceList) -> Resources,
 ) -> Resources {
     let (containers, init) = (
-        requests(
+        container_requests(
             &spec.containers,
             (status, &status.container_statuses),
             &read,
         ),
-        requests(
+        container_requests(
             &spec.init_containers,
             (status, &status.init_container_statuses),
             &read,
         ),
     );
-    let overhead = Resources::read(&spec.overhead);
+    let overhead = Resources::from_list(&spec.overhead);
     let mut total = pod_request(&containers, &init, &overhead);
     // Pod-level requests replace the sum of the containers' requests for the resources that they name.
     let pod_level = if spec.resources.requests.is_empty() {
         ResourceList::new()
     } else {
-        status.effective(
+        status.effective_requests(
             &spec.resources.requests,
             &status.allocated_resources,
             status.resources.as_ref(),
@@ -350,8 +352,8 @@ impl From<RawPod> for Pod {
         // Annotations and finalizers are not needed, and annotations can be large.
         metadata.annotations.clear();
         metadata.finalizers.clear();
-        let scored = request(&s, &raw.status, |list| {
-            let mut r = Resources::read(list);
+        let scored = total_request(&s, &raw.status, |list| {
+            let mut r = Resources::from_list(list);
             r.milli_cpu = if list.contains_key("cpu") {
                 r.milli_cpu
             } else {
@@ -393,7 +395,7 @@ impl From<RawPod> for Pod {
             priority: s.priority.unwrap_or(0),
             can_preempt: s.preemption_policy.as_deref() != Some("Never"),
             scheduling_gates: s.scheduling_gates.iter().map(|g| g.name.clone()).collect(),
-            request: request(&s, &raw.status, Resources::read).capped(),
+            request: total_request(&s, &raw.status, Resources::from_list).capped(),
             non_zero_milli_cpu: scored.milli_cpu,
             non_zero_memory_bytes: scored.memory_bytes,
             host_ports,
@@ -441,8 +443,8 @@ impl From<RawPod> for Pod {
             nominated_node_name: raw.status.nominated_node_name,
             start_time: raw.status.start_time,
             is_preempted,
-            images,
-            containers,
+            image_hashes: images,
+            container_count: containers,
             extended_requests,
         }
     }

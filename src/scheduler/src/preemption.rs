@@ -31,9 +31,9 @@ pub struct PodDisruptionBudget {
     pub metadata: ObjectMeta,
     selector: Option<Selector>,
     /// `status.disruptionsAllowed`.
-    allowed: i64,
+    disruptions_allowed: i64,
     /// Names of pods in `status.disruptedPods`, which are counted as disrupted already.
-    disrupted: BTreeSet<String>,
+    disrupted_pods: BTreeSet<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -65,8 +65,8 @@ impl From<RawBudget> for PodDisruptionBudget {
             metadata: raw.metadata,
             // As in upstream, an empty selector protects no pods here.
             selector: selector.filter(|s| !s.is_everything()),
-            allowed: raw.status.disruptions_allowed,
-            disrupted: disrupted.into_keys().collect(),
+            disruptions_allowed: raw.status.disruptions_allowed,
+            disrupted_pods: disrupted.into_keys().collect(),
         }
     }
 }
@@ -82,7 +82,7 @@ impl PodDisruptionBudget {
         let m = &pod.metadata;
         self.metadata.namespace == m.namespace
             && !m.labels.is_empty()
-            && !self.disrupted.contains(&m.name)
+            && !self.disrupted_pods.contains(&m.name)
             && self.selector.as_ref().is_some_and(|s| s.matches(&m.labels))
     }
 }
@@ -95,7 +95,7 @@ pub struct Candidate {
     /// The pods to delete, highest priority first.
     pub victims: Vec<Arc<Pod>>,
     /// The number of victims whose deletion violates a disruption budget.
-    violations: usize,
+    budget_violations: usize,
 }
 
 /// Why preemption is not possible.
@@ -125,7 +125,7 @@ impl Candidate {
         let highest_victims = self.victims.iter().filter(|p| p.spec.priority == highest);
         let start_time = highest_victims.filter_map(|p| p.start_time.clone()).min();
         (
-            self.violations,
+            self.budget_violations,
             highest,
             self.victims.iter().map(weight).sum(),
             self.victims.len(),
@@ -156,7 +156,7 @@ pub fn preempt(
         ));
     }
     let state = CycleState::new(pod, cache, profile);
-    let (Ok(state), true) = (state, fit_error.nodes > 0) else {
+    let (Ok(state), true) = (state, fit_error.node_count > 0) else {
         return Err(PreemptionFailure::new(""));
     };
     if has_terminating_victims(pod, fit_error, cache) {
@@ -166,7 +166,10 @@ pub fn preempt(
             ..PreemptionFailure::new(message)
         });
     }
-    let resolvable = fit_error.rejections.iter().filter(|(_, r)| r.is_resolvable);
+    let resolvable = fit_error
+        .rejections
+        .iter()
+        .filter(|(_, r)| r.is_resolvable_by_preemption);
     let resolvable: Vec<usize> = resolvable.map(|(node, _)| *node).collect();
     let limit = CANDIDATES_MIN.max(resolvable.len() / NODES_PER_CANDIDATE);
     let (mut candidates, mut rejections) = (Vec::new(), Vec::new());
@@ -176,13 +179,13 @@ pub fn preempt(
             Ok(c) => candidates.push(c),
             Err(r) => rejections.push(r),
         }
-        if candidates.len() >= limit && candidates.iter().any(|c| c.violations == 0) {
+        if candidates.len() >= limit && candidates.iter().any(|c| c.budget_violations == 0) {
             break;
         }
     }
     let best = candidates.into_iter().min_by_key(Candidate::cost);
     best.ok_or_else(|| {
-        let nodes = fit_error.nodes;
+        let nodes = fit_error.node_count;
         let others = std::iter::repeat_n(NOT_HELPFUL, nodes - rejections.len());
         let reasons = rejections.iter().flat_map(Reasons::iter).chain(others);
         PreemptionFailure::new(count_reasons(nodes, reasons))
@@ -197,7 +200,7 @@ fn has_terminating_victims(pod: &Pod, fit_error: &FitError, cache: &SchedulerCac
     let mut rejections = fit_error.rejections.iter();
     let rejection = rejections.find(|(node, _)| *node == info.index);
     // A node without a rejection was never tried, because the pod's node affinity excludes it.
-    rejection.is_some_and(|(_, r)| r.is_resolvable)
+    rejection.is_some_and(|(_, r)| r.is_resolvable_by_preemption)
         && info
             .pods
             .iter()
@@ -231,10 +234,10 @@ fn select_victims(
     let (mut state, mut info) = (state.clone(), info.clone());
     for p in &lower {
         info.remove(&p.metadata.uid);
-        state.count_pod(p, info.index, -1);
+        state.adjust_for_pod(p, info.index, -1);
     }
     state.filter_with_nominated(&info).map_err(|r| r.reasons)?;
-    let violating = violating(&lower, budgets);
+    let violating = budget_violations_by_pod(&lower, budgets);
     let (mut victims, mut violations) = (Vec::new(), 0);
     // Pods whose deletion would violate a budget are spared first, then pods with a higher priority.
     for violates in [true, false] {
@@ -244,10 +247,10 @@ fn select_victims(
             .filter(|(_, v)| **v == violates)
         {
             info.add(p.clone());
-            state.count_pod(p, info.index, 1);
+            state.adjust_for_pod(p, info.index, 1);
             if state.filter_with_nominated(&info).is_err() {
                 info.remove(&p.metadata.uid);
-                state.count_pod(p, info.index, -1);
+                state.adjust_for_pod(p, info.index, -1);
                 victims.push(p.clone());
                 violations += usize::from(violates);
             }
@@ -257,13 +260,13 @@ fn select_victims(
     Ok(Candidate {
         node: info.name,
         victims,
-        violations,
+        budget_violations: violations,
     })
 }
 
 /// Returns for each pod whether it violates a budget if all pods are deleted in this order.
-fn violating(pods: &[Arc<Pod>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<bool> {
-    let mut allowed: Vec<i64> = budgets.iter().map(|b| b.allowed).collect();
+fn budget_violations_by_pod(pods: &[Arc<Pod>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<bool> {
+    let mut allowed: Vec<i64> = budgets.iter().map(|b| b.disruptions_allowed).collect();
     let mut is_violating = |p: &Arc<Pod>| {
         let mut violated = false;
         for (b, remaining) in budgets.iter().zip(&mut allowed) {
@@ -282,7 +285,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::plugins::testing::{cluster, node, pod};
+    use crate::plugins::testing::{cache_with, node, pod};
     use crate::select_node::NodeSearch;
 
     fn schedule_pod(pod: &Pod, cache: &SchedulerCache) -> Result<String, FitError> {
@@ -302,7 +305,7 @@ mod tests {
         Arc::new(serde_json::from_value(v).expect("a budget"))
     }
 
-    fn preempted(
+    fn select_node_and_victims(
         p: &Pod,
         c: &SchedulerCache,
         budgets: &[Arc<PodDisruptionBudget>],
@@ -330,15 +333,15 @@ mod tests {
             (requesting("mid", "2", 5), "b"),
             (requesting("mid2", "2", 5), "b"),
         ];
-        let c = cluster(nodes(&["a", "b"]), pods);
-        let found = preempted(&requesting("p", "2", 9), &c, &[]);
+        let c = cache_with(nodes(&["a", "b"]), pods);
+        let found = select_node_and_victims(&requesting("p", "2", 9), &c, &[]);
         assert_eq!(found, Ok(("a".into(), vec!["lower".into()])));
-        let found = preempted(&requesting("p", "4", 9), &c, &[]);
+        let found = select_node_and_victims(&requesting("p", "4", 9), &c, &[]);
         assert_eq!(found, Ok(("a".into(), vec!["low".into(), "lower".into()])));
-        let found = preempted(&requesting("p", "2", 9), &c, &[budget("lower", 0)]);
+        let found = select_node_and_victims(&requesting("p", "2", 9), &c, &[budget("lower", 0)]);
         assert_eq!(found, Ok(("a".into(), vec!["low".into()])));
         let all = ["low", "lower"].map(|app| budget(app, 0));
-        let found = preempted(&requesting("p", "2", 9), &c, &all);
+        let found = select_node_and_victims(&requesting("p", "2", 9), &c, &all);
         assert_eq!(found, Ok(("b".into(), vec!["mid2".into()])));
     }
 
@@ -351,26 +354,29 @@ mod tests {
             (requesting("x", "4", 9), "a"),
             (requesting("y", "4", 9), "b"),
         ];
-        let c = cluster(all, pods);
+        let c = cache_with(all, pods);
         assert_eq!(
-            preempted(&requesting("p", "1", 9), &c, &[]),
+            select_node_and_victims(&requesting("p", "1", 9), &c, &[]),
             Err("0/3 nodes are available: 1 Preemption is not helpful for scheduling, 2 No preemption victims found for incoming pod.".into())
         );
         let mut never = requesting("p", "1", 10);
         never.spec.can_preempt = false;
         let message = "not eligible due to preemptionPolicy=Never.";
-        assert_eq!(preempted(&never, &c, &[]), Err(message.into()));
+        assert_eq!(
+            select_node_and_victims(&never, &c, &[]),
+            Err(message.into())
+        );
     }
 
     #[test]
-    fn a_nominated_node_is_kept_free_and_not_preempted_twice() {
+    fn a_nominated_node_is_reserved_and_gets_no_further_victims() {
         let mut victim = requesting("v", "4", 0);
         victim.is_preempted = true;
-        let mut c = cluster(nodes(&["a"]), vec![(victim, "a")]);
+        let mut c = cache_with(nodes(&["a"]), vec![(victim, "a")]);
         let mut p = requesting("p", "3", 9);
         p.nominated_node_name = "a".into();
         let message = "not eligible due to a terminating pod on the nominated node.";
-        assert_eq!(preempted(&p, &c, &[]), Err(message.into()));
+        assert_eq!(select_node_and_victims(&p, &c, &[]), Err(message.into()));
         c.nominate(&Arc::new(p.clone()));
         c.unassign("v");
         assert!(

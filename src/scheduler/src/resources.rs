@@ -27,7 +27,7 @@ pub type ResourceList = BTreeMap<String, String>;
 
 impl Resources {
     /// Reads a resource list. Invalid quantities count as 0; `pods` is left out.
-    pub fn read(list: &ResourceList) -> Resources {
+    pub fn from_list(list: &ResourceList) -> Resources {
         let mut out = Resources::default();
         for (name, text) in list {
             let q: Quantity = text.parse().unwrap_or(Quantity::ZERO);
@@ -74,7 +74,7 @@ impl Resources {
 
     /// The excess of each amount over `other`; 0 where there is no excess.
     #[must_use]
-    pub fn excess(&self, other: &Resources) -> Resources {
+    pub fn excess_over(&self, other: &Resources) -> Resources {
         let more = |(name, n): (&String, &i64)| {
             let n = n - other.extended.get(name).copied().unwrap_or(0);
             (n > 0).then(|| (name.clone(), n))
@@ -229,7 +229,7 @@ mod tests {
             ("pods", "110"),
         ];
         let list = list.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
-        let r = Resources::read(&list);
+        let r = Resources::from_list(&list);
         assert_eq!((r.milli_cpu, r.memory_bytes), (1500, 1 << 30));
         assert_eq!(r.extended, [("example.com/gpu".to_owned(), 2)].into());
     }

@@ -14,7 +14,7 @@ use std::time::Instant as Stopwatch;
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
-use kontiki_base::{CancellationToken, Clock, Tasks, chain};
+use kontiki_base::{CancellationToken, Clock, Tasks, error_chain};
 use kontiki_reconcile::devices::ResourceClaim;
 use kontiki_reconcile::{Client, EventRecorder, Informer, ObjectRef, View};
 use parking_lot::Mutex;
@@ -29,7 +29,7 @@ use crate::SchedulerInformers;
 use crate::cache::SchedulerCache;
 use crate::cluster_event::ClusterEvent;
 use crate::metrics::SchedulerMetrics;
-use crate::plugins::dynamic_resources::claim_to_release;
+use crate::plugins::dynamic_resources::claim_to_deallocate;
 use crate::plugins::{Plugin, Profile};
 use crate::pod::Pod;
 use crate::preemption::{Candidate, PodDisruptionBudget, PreemptionFailure, preempt};
@@ -70,7 +70,7 @@ type SchedulingResult = Result<String, Box<SchedulingFailure>>;
 struct Preemption {
     candidate: Candidate,
     /// Pods of lower priority that were nominated for the same node.
-    displaced: Vec<Arc<Pod>>,
+    displaced_nominees: Vec<Arc<Pod>>,
 }
 
 #[derive(Default)]
@@ -88,14 +88,14 @@ pub(crate) struct SchedulingLoop {
     budgets: Informer<PodDisruptionBudget>,
     resource_claims: Informer<ResourceClaim>,
     /// Locks for writes of ResourceClaims, by a hash of their names.
-    claim_writes: [tokio::sync::Mutex<()>; CLAIM_WRITES_MAX],
+    claim_write_locks: [tokio::sync::Mutex<()>; CLAIM_WRITES_MAX],
     /// Wakes the loop after the queue has changed.
-    changed: Notify,
+    queue_changed: Notify,
     client: Client,
     recorder: EventRecorder,
     metrics: SchedulerMetrics,
     clock: Arc<dyn Clock>,
-    bindings: Arc<Semaphore>,
+    binding_permits: Arc<Semaphore>,
     /// Notifies pods that wait until their claims are bound, or their devices are ready.
     storage_changed: watch::Sender<()>,
 }
@@ -112,15 +112,15 @@ impl SchedulingLoop {
         Arc::new(SchedulingLoop {
             profiles,
             state: Mutex::default(),
-            budgets: informers.budgets.clone(),
+            budgets: informers.disruption_budgets.clone(),
             resource_claims: informers.resource_claims.clone(),
-            claim_writes: std::array::from_fn(|_| tokio::sync::Mutex::default()),
-            changed: Notify::new(),
+            claim_write_locks: std::array::from_fn(|_| tokio::sync::Mutex::default()),
+            queue_changed: Notify::new(),
             client,
             recorder,
             metrics,
             clock,
-            bindings: Arc::new(Semaphore::new(BINDINGS_MAX)),
+            binding_permits: Arc::new(Semaphore::new(BINDINGS_MAX)),
             storage_changed: watch::Sender::default(),
         })
     }
@@ -136,7 +136,7 @@ impl SchedulingLoop {
         loop {
             let permit = tokio::select! {
                 () = token.cancelled() => return,
-                permit = self.bindings.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
+                permit = self.binding_permits.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
             };
             let started = Stopwatch::now();
             let (pod, scheduled) = match self.schedule_next() {
@@ -151,7 +151,7 @@ impl SchedulingLoop {
                     };
                     tokio::select! {
                         () = token.cancelled() => return,
-                        () = self.changed.notified() => {}
+                        () = self.queue_changed.notified() => {}
                         () = wait => {}
                     }
                     continue;
@@ -184,8 +184,8 @@ impl SchedulingLoop {
         // The pod is taken and assumed under one lock: its deletion comes either before or after both.
         let mut state = self.state.lock();
         let pod = state.queue.pop(Instant::now());
-        self.metrics.pending(state.queue.pending_pods());
-        let pod = pod.ok_or_else(|| state.queue.next_due())?;
+        self.metrics.pending_pods(state.queue.pending_pods());
+        let pod = pod.ok_or_else(|| state.queue.next_retry_time())?;
         let scheduled = self.schedule_and_assume(&mut state, &pod);
         Ok((pod, scheduled))
     }
@@ -226,13 +226,13 @@ impl SchedulingLoop {
             ..Pod::clone(pod)
         }));
         let preemption = found.map(|candidate| Preemption {
-            displaced: state
+            displaced_nominees: state
                 .cache
-                .displace_nominated(&candidate.node, pod.spec.priority),
+                .remove_lower_priority_nominations(&candidate.node, pod.spec.priority),
             candidate,
         });
         Err(Box::new(SchedulingFailure {
-            unavailable_claim: claim_to_release(pod, &fit_error.rejections, &state.cache),
+            unavailable_claim: claim_to_deallocate(pod, &fit_error.rejections, &state.cache),
             fit_error,
             preemption,
         }))
@@ -241,58 +241,68 @@ impl SchedulingLoop {
     async fn bind(&self, pod: &Pod, node: &str, started: Stopwatch) {
         let meta = &pod.metadata;
         if let Err(e) = self.bind_volumes(pod, node).await {
-            let error = chain(&e);
+            let error = error_chain(&e);
             tracing::info!(
                 pod = meta.key(),
                 node,
                 error,
                 "failed to bind the pod's volumes"
             );
-            return self.release(pod, started);
+            return self.unreserve_and_requeue(pod, started);
         }
         if let Err(e) = self.bind_devices(pod, node).await {
-            let error = chain(&e);
+            let error = error_chain(&e);
             tracing::info!(
                 pod = meta.key(),
                 node,
                 error,
                 "failed to allocate the pod's devices"
             );
-            return self.release(pod, started);
+            return self.unreserve_and_requeue(pod, started);
         }
         let binding = json!({
             "apiVersion": "v1", "kind": "Binding",
             "metadata": {"name": meta.name, "namespace": meta.namespace, "uid": meta.uid},
             "target": {"apiVersion": "v1", "kind": "Node", "name": node},
         });
-        let at = (meta.namespace.as_str(), meta.name.as_str());
+        let namespaced_name = (meta.namespace.as_str(), meta.name.as_str());
         match self
             .client
-            .create_subresource(known::pods(), at, "binding", &binding)
+            .create_subresource(known::pods(), namespaced_name, "binding", &binding)
             .await
         {
             Ok(_) => {
-                self.metrics.attempt("scheduled", started.elapsed());
+                self.metrics.record_attempt("scheduled", started.elapsed());
                 let text = format!("Successfully assigned {} to {node}", meta.key());
                 let regarding = ObjectRef::new(known::pods(), meta);
                 let is_normal = true;
-                self.recorder
-                    .action(regarding, is_normal, "Scheduled", "Binding", text);
+                self.recorder.record_with_action(
+                    regarding,
+                    is_normal,
+                    "Scheduled",
+                    "Binding",
+                    text,
+                );
                 tracing::debug!(pod = meta.key(), node, "bound");
             }
             Err(e) => {
                 if !e.is_not_found() {
                     // If the pod was bound nevertheless, the informer shows it and the pod leaves the queue.
-                    tracing::warn!(pod = meta.key(), node, error = chain(&e), "binding failed");
+                    tracing::warn!(
+                        pod = meta.key(),
+                        node,
+                        error = error_chain(&e),
+                        "binding failed"
+                    );
                 }
-                self.release(pod, started);
+                self.unreserve_and_requeue(pod, started);
             }
         }
     }
 
     /// Releases the resources of a pod that was not bound, and tries again.
-    fn release(&self, pod: &Pod, started: Stopwatch) {
-        self.metrics.attempt("error", started.elapsed());
+    fn unreserve_and_requeue(&self, pod: &Pod, started: Stopwatch) {
+        self.metrics.record_attempt("error", started.elapsed());
         self.release_devices(pod);
         let (uid, now) = (&pod.metadata.uid, Instant::now());
         let mut state = self.state.lock();
@@ -306,11 +316,14 @@ impl SchedulingLoop {
         }
         for claim in &pod.spec.pvcs {
             let namespace = &pod.metadata.namespace;
-            state.cache.storage.release(namespace, &claim.name);
+            state
+                .cache
+                .storage
+                .cancel_reservation(namespace, &claim.name);
         }
         state.queue.requeue(uid, BTreeSet::new(), now);
         drop(state);
-        self.changed.notify_one();
+        self.queue_changed.notify_one();
     }
 
     async fn handle_scheduling_failure(
@@ -319,7 +332,8 @@ impl SchedulingLoop {
         failure: &SchedulingFailure,
         started: Stopwatch,
     ) {
-        self.metrics.attempt("unschedulable", started.elapsed());
+        self.metrics
+            .record_attempt("unschedulable", started.elapsed());
         let SchedulingFailure {
             fit_error,
             preemption,
@@ -328,11 +342,11 @@ impl SchedulingLoop {
         let deallocation = self
             .post_filter_devices(pod, unavailable_claim.as_deref())
             .await;
-        let not_preempted = preemption.as_ref().err().map_or("", |e| e.message.as_str());
-        let message = fit_error.message_with_deallocation(deallocation, not_preempted);
+        let preemption_message = preemption.as_ref().err().map_or("", |e| e.message.as_str());
+        let message = fit_error.message_with_deallocation(deallocation, preemption_message);
         tracing::debug!(pod = pod.metadata.key(), message, "the pod fits on no node");
         let is_normal = false;
-        self.recorder.action(
+        self.recorder.record_with_action(
             ObjectRef::new(known::pods(), &pod.metadata),
             is_normal,
             "FailedScheduling",
@@ -341,7 +355,8 @@ impl SchedulingLoop {
         );
         let nominated = match preemption {
             Ok(p) => {
-                self.clear_displaced_nominations(&p.displaced).await;
+                self.clear_displaced_nominations(&p.displaced_nominees)
+                    .await;
                 // The pod is not retried before all victims are deleted, because it would select further victims.
                 if !self.delete_victims(pod, &p.candidate).await {
                     self.requeue(pod, BTreeSet::new());
@@ -361,7 +376,7 @@ impl SchedulingLoop {
         self.requeue(pod, plugins);
         if let Err(e) = written {
             // The next attempt writes the condition.
-            let error = chain(&e);
+            let error = error_chain(&e);
             tracing::debug!(
                 pod = pod.metadata.key(),
                 error,
@@ -374,7 +389,7 @@ impl SchedulingLoop {
         let mut s = self.state.lock();
         s.queue.requeue(&pod.metadata.uid, plugins, Instant::now());
         drop(s);
-        self.changed.notify_one();
+        self.queue_changed.notify_one();
     }
 }
 

@@ -55,35 +55,36 @@ pub struct SchedulingQueue {
     /// The pods by serial number. Each uid has one serial number, which `serials` records and the sets below hold.
     pods: HashMap<u64, QueuedPod>,
     serials: HashMap<String, u64>,
-    serial: u64,
+    last_serial: u64,
     active: BTreeSet<ActiveKey>,
     backoff: BTreeSet<(Instant, u64)>,
     error_backoff: BTreeSet<(Instant, u64)>,
     unschedulable: BTreeSet<(Instant, u64)>,
     /// Unschedulable pods by the plugins that have rejected them.
-    rejected: BTreeMap<Plugin, BTreeSet<u64>>,
+    rejected_by_plugin: BTreeMap<Plugin, BTreeSet<u64>>,
     /// The pods that are being scheduled or bound: the event number of `InFlight`, and the serial number.
     in_flight: BTreeSet<(u64, u64)>,
     /// The latest events, as far as a pod in flight may need them.
     events: VecDeque<ClusterEvent>,
     /// The number of the event after the last.
-    next_event: u64,
+    next_event_number: u64,
 }
 
 impl SchedulingQueue {
     /// Adds or updates a pod without a node. An unschedulable pod is only retried if its spec or labels have changed.
     pub fn update(&mut self, pod: Arc<Pod>, now: Instant) {
         let Some(serial) = self.serials.get(&pod.metadata.uid).copied() else {
-            self.serial += 1;
-            self.serials.insert(pod.metadata.uid.clone(), self.serial);
-            let key = active_key(&pod, now, self.serial);
+            self.last_serial += 1;
+            self.serials
+                .insert(pod.metadata.uid.clone(), self.last_serial);
+            let key = active_key(&pod, now, self.last_serial);
             let queued = QueuedPod {
                 pod,
                 failures: 0,
                 errors: 0,
                 position: QueuePosition::Active(key.clone()),
             };
-            self.pods.insert(self.serial, queued);
+            self.pods.insert(self.last_serial, queued);
             self.active.insert(key);
             return;
         };
@@ -109,7 +110,7 @@ impl SchedulingQueue {
     /// Removes a pod that is assigned or deleted.
     pub fn remove(&mut self, uid: &str) {
         if let Some(serial) = self.serials.remove(uid) {
-            self.unlink(serial);
+            self.remove_from_sub_queue(serial);
             self.pods.remove(&serial);
             self.drop_unneeded_events();
         }
@@ -123,20 +124,20 @@ impl SchedulingQueue {
     /// The next pod to schedule. The caller must call [`SchedulingQueue::requeue`] or [`SchedulingQueue::remove`] for
     /// it.
     pub fn pop(&mut self, now: Instant) -> Option<Arc<Pod>> {
-        for serial in self.due(now) {
+        for serial in self.expired_serials(now) {
             self.activate(serial, now);
         }
         let next = self.active.first().map(|key| key.3);
         // While no pod is active, pods do not have to wait for the end of their backoff.
         let serial = next.or_else(|| self.backoff.first().map(|(_, serial)| *serial))?;
         // Event numbers start at 1, so that 0 can stand for a missed event.
-        self.next_event = self.next_event.max(1);
-        self.move_to(serial, QueuePosition::InFlight(self.next_event));
+        self.next_event_number = self.next_event_number.max(1);
+        self.move_to(serial, QueuePosition::InFlight(self.next_event_number));
         self.pods.get(&serial).map(|q| q.pod.clone())
     }
 
     /// The pods whose backoff or time-out has ended.
-    fn due(&self, now: Instant) -> Vec<u64> {
+    fn expired_serials(&self, now: Instant) -> Vec<u64> {
         let ended = |set: &BTreeSet<(Instant, u64)>, delay: Duration| -> Vec<u64> {
             let ended = set.iter().take_while(|(since, _)| *since + delay <= now);
             ended.map(|(_, serial)| *serial).collect()
@@ -181,7 +182,7 @@ impl SchedulingQueue {
 
     /// The events since a number. `None` if some of them are no longer known.
     fn missed_events(&self, since: u64) -> Option<impl Iterator<Item = &ClusterEvent>> {
-        let missed = usize::try_from(self.next_event - since).unwrap_or(usize::MAX);
+        let missed = usize::try_from(self.next_event_number - since).unwrap_or(usize::MAX);
         let skipped = self.events.len().checked_sub(missed)?;
         Some(self.events.iter().skip(skipped))
     }
@@ -190,7 +191,7 @@ impl SchedulingQueue {
     pub fn retry_on_event(&mut self, event: ClusterEvent, now: Instant) {
         let mut helped = BTreeSet::new();
         for (plugin, serials) in self
-            .rejected
+            .rejected_by_plugin
             .iter()
             .filter(|(p, _)| p.is_relevant_event(&event))
         {
@@ -202,7 +203,7 @@ impl SchedulingQueue {
             self.retry_unschedulable(serial, now);
         }
         if !self.in_flight.is_empty() {
-            self.next_event += 1;
+            self.next_event_number += 1;
             self.events.push_back(event);
             if self.events.len() > EVENTS_MAX {
                 self.events.pop_front();
@@ -225,7 +226,7 @@ impl SchedulingQueue {
     }
 
     /// When the next pod becomes active without an event.
-    pub fn next_due(&self) -> Option<Instant> {
+    pub fn next_retry_time(&self) -> Option<Instant> {
         let first = |set: &BTreeSet<(Instant, u64)>| set.first().map(|(at, _)| *at);
         let timeout = first(&self.unschedulable).map(|since| since + UNSCHEDULABLE_TIMEOUT);
         let backoff = first(&self.backoff)
@@ -262,14 +263,14 @@ impl SchedulingQueue {
         let needed = self
             .in_flight
             .first()
-            .map(|(since, _)| self.next_event - since);
+            .map(|(since, _)| self.next_event_number - since);
         let needed = usize::try_from(needed.unwrap_or(0)).unwrap_or(usize::MAX);
         let unneeded = self.events.len().saturating_sub(needed);
         self.events.drain(..unneeded);
     }
 
     fn move_to(&mut self, serial: u64, position: QueuePosition) {
-        self.unlink(serial);
+        self.remove_from_sub_queue(serial);
         let Some(queued) = self.pods.get_mut(&serial) else {
             return;
         };
@@ -286,7 +287,10 @@ impl SchedulingQueue {
             QueuePosition::Unschedulable(since, plugins) => {
                 self.unschedulable.insert((*since, serial));
                 for p in plugins {
-                    self.rejected.entry(*p).or_default().insert(serial);
+                    self.rejected_by_plugin
+                        .entry(*p)
+                        .or_default()
+                        .insert(serial);
                 }
             }
             QueuePosition::InFlight(since) => {
@@ -297,7 +301,7 @@ impl SchedulingQueue {
     }
 
     /// Removes a pod from the sub-queue that it is in.
-    fn unlink(&mut self, serial: u64) {
+    fn remove_from_sub_queue(&mut self, serial: u64) {
         match self.pods.get(&serial).map(|q| &q.position) {
             None => {}
             Some(QueuePosition::Active(key)) => {
@@ -312,7 +316,7 @@ impl SchedulingQueue {
             Some(QueuePosition::Unschedulable(since, plugins)) => {
                 self.unschedulable.remove(&(*since, serial));
                 for p in plugins {
-                    if let Some(serials) = self.rejected.get_mut(p) {
+                    if let Some(serials) = self.rejected_by_plugin.get_mut(p) {
                         serials.remove(&serial);
                     }
                 }
@@ -370,11 +374,11 @@ mod tests {
         assert_eq!(pop(&mut q, now), None);
     }
 
-    fn removed() -> ClusterEvent {
+    fn pod_removed_event() -> ClusterEvent {
         ClusterEvent::PodRemoved(pod("other", 0, "0"))
     }
 
-    fn assigned() -> ClusterEvent {
+    fn pod_assigned_event() -> ClusterEvent {
         ClusterEvent::PodAssigned(pod("other", 0, "0"))
     }
 
@@ -386,12 +390,12 @@ mod tests {
         pop(&mut q, start);
         q.requeue("p", fit.clone(), start);
         let later = start + Duration::from_secs(60);
-        q.retry_on_event(assigned(), later);
+        q.retry_on_event(pod_assigned_event(), later);
         assert_eq!(pop(&mut q, later), None, "the event does not help");
-        q.retry_on_event(removed(), later);
+        q.retry_on_event(pod_removed_event(), later);
         assert_eq!(pop(&mut q, later).as_deref(), Some("p"));
         q.requeue("p", fit, later);
-        assert_eq!(q.next_due(), Some(later + UNSCHEDULABLE_TIMEOUT));
+        assert_eq!(q.next_retry_time(), Some(later + UNSCHEDULABLE_TIMEOUT));
         assert!(
             pop(&mut q, later + UNSCHEDULABLE_TIMEOUT).is_some(),
             "the pod is retried without an event"
@@ -405,9 +409,9 @@ mod tests {
             q.update(pod("p", 9, "1"), now);
             assert_eq!(pop(&mut q, now).as_deref(), Some("p"));
             q.requeue("p", [Plugin::NodeResourcesFit].into(), now);
-            q.retry_on_event(removed(), now);
+            q.retry_on_event(pod_removed_event(), now);
         }
-        assert_eq!(q.next_due(), Some(now + BACKOFF_INITIAL * 2));
+        assert_eq!(q.next_retry_time(), Some(now + BACKOFF_INITIAL * 2));
         q.update(pod("new", 0, "2"), now);
         assert_eq!(pop(&mut q, now).as_deref(), Some("new"));
         assert_eq!(
@@ -432,9 +436,9 @@ mod tests {
             q.update(pod(uid, 0, uid), now);
         }
         pop(&mut q, now);
-        q.retry_on_event(removed(), now);
+        q.retry_on_event(pod_removed_event(), now);
         pop(&mut q, now);
-        q.retry_on_event(assigned(), now);
+        q.retry_on_event(pod_assigned_event(), now);
         q.requeue("a", fit.clone(), now);
         q.requeue("b", fit.clone(), now);
         assert_eq!(
@@ -445,7 +449,7 @@ mod tests {
         assert!(q.events.is_empty(), "no pod in flight needs them");
         assert_eq!(pop(&mut q, now).as_deref(), Some("c"));
         for _ in 0..=EVENTS_MAX {
-            q.retry_on_event(assigned(), now);
+            q.retry_on_event(pod_assigned_event(), now);
         }
         assert_eq!(q.events.len(), EVENTS_MAX);
         q.requeue("c", fit, now);

@@ -18,13 +18,13 @@ const FEASIBLE_PERCENT_MIN: usize = 5;
 /// Upstream's plugin for ResourceClaims runs before preemption. For pods without such claims it adds this to the message.
 pub(crate) const NO_CLAIMS_TO_DEALLOCATE: &str = "no new claims to deallocate";
 /// The text that upstream adds if the pod was rejected before the plugin for ResourceClaims ran.
-const NO_STATE: &str = "not found";
+const CYCLE_STATE_NOT_FOUND: &str = "not found";
 
 /// Why a pod fits on no node (upstream's `FitError`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FitError {
     /// The number of existing nodes.
-    pub nodes: usize,
+    pub node_count: usize,
     /// The rejection of the pod itself, before any node was filtered.
     pub pod_rejection: Option<Rejection>,
     /// The rejections of nodes, by the node's index in the cache.
@@ -39,7 +39,7 @@ impl FitError {
             .chain(&self.pod_rejection)
             .map(|r| r.plugin)
             .collect();
-        if self.rejections.len() < self.nodes && self.pod_rejection.is_none() {
+        if self.rejections.len() < self.node_count && self.pod_rejection.is_none() {
             plugins.insert(Plugin::NodeAffinity);
         }
         plugins
@@ -52,22 +52,22 @@ impl FitError {
 
     /// Like [`FitError::message`], with a given message about the deallocation of ResourceClaims.
     pub fn message_with_deallocation(&self, deallocation: &str, preemption: &str) -> String {
-        if self.nodes == 0 {
+        if self.node_count == 0 {
             return "no nodes available to schedule pods".into();
         }
         if let Some(r) = &self.pod_rejection {
             let reasons: Vec<&str> = r.reasons.iter().collect();
-            let (nodes, reason) = (self.nodes, reasons.join(", "));
+            let (nodes, reason) = (self.node_count, reasons.join(", "));
             let rest = match r.plugin {
                 Plugin::DynamicResources => deallocation,
-                _ => NO_STATE,
+                _ => CYCLE_STATE_NOT_FOUND,
             };
             return format!("0/{nodes} nodes are available: {reason}. {rest}");
         }
         let excluded = "node(s) didn't satisfy plugin(s) [NodeAffinity]";
-        let excluded = std::iter::repeat_n(excluded, self.nodes - self.rejections.len());
+        let excluded = std::iter::repeat_n(excluded, self.node_count - self.rejections.len());
         let reasons = self.rejections.iter().flat_map(|(_, r)| r.reasons.iter());
-        let mut text = count_reasons(self.nodes, reasons.chain(excluded));
+        let mut text = count_reasons(self.node_count, reasons.chain(excluded));
         if !preemption.is_empty() {
             text.push(' ');
             text.push_str(deallocation);
@@ -96,9 +96,9 @@ pub fn count_reasons<'a>(nodes: usize, reasons: impl Iterator<Item = &'a str>) -
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeSearch {
     /// The position of the next node to filter.
-    next: usize,
+    next_start_index: usize,
     /// Rotates between nodes with the same score.
-    ties: usize,
+    tie_breaker: usize,
 }
 
 /// Selects the node with the highest score.
@@ -111,9 +111,9 @@ pub fn schedule_pod(
     profile: &Profile,
     search: &mut NodeSearch,
 ) -> Result<String, FitError> {
-    let order = cache.order();
+    let order = cache.node_order();
     let mut error = FitError {
-        nodes: order.len(),
+        node_count: order.len(),
         pod_rejection: None,
         rejections: Vec::new(),
     };
@@ -143,7 +143,7 @@ pub fn schedule_pod(
     let nodes = named.as_deref().unwrap_or(&order);
     let limit = feasible_nodes_to_find(nodes.len(), profile.percentage_of_nodes_to_score);
     let mut feasible: Vec<&NodeInfo> = Vec::with_capacity(limit);
-    let (before_start, from_start) = nodes.split_at(search.next % nodes.len().max(1));
+    let (before_start, from_start) = nodes.split_at(search.next_start_index % nodes.len().max(1));
     // The reasons for rejecting these nodes are only computed if no node fits.
     let mut skipped = Vec::new();
     for index in from_start.iter().chain(before_start) {
@@ -161,8 +161,8 @@ pub fn schedule_pod(
         }
     }
     let searched = feasible.len() + error.rejections.len() + skipped.len();
-    search.next = (search.next + searched) % order.len();
-    if let Some(failure) = state.failure() {
+    search.next_start_index = (search.next_start_index + searched) % order.len();
+    if let Some(failure) = state.pod_rejection() {
         (error.pod_rejection, error.rejections) = (Some(failure), Vec::new());
         return Err(error);
     }
@@ -179,8 +179,8 @@ pub fn schedule_pod(
             let highest = scores.iter().max();
             let scored = feasible.iter().zip(&scores);
             let best: Vec<_> = scored.filter(|(_, s)| Some(*s) == highest).collect();
-            search.ties = search.ties.wrapping_add(1);
-            let (info, _) = best[search.ties % best.len()];
+            search.tie_breaker = search.tie_breaker.wrapping_add(1);
+            let (info, _) = best[search.tie_breaker % best.len()];
             Ok(info.name.clone())
         }
     }
@@ -203,7 +203,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::plugins::testing::{cluster, node, pod};
+    use crate::plugins::testing::{cache_with, node, pod};
 
     fn schedule(
         pod: &Pod,
@@ -226,7 +226,7 @@ mod tests {
         let tainted = json!({"taints": [{"key": "k", "effect": "NoSchedule"}]});
         let nodes = [("a", &tainted), ("b", &tainted), ("c", &json!({}))];
         let nodes = nodes.map(|(n, spec)| node(n, &json!({}), spec));
-        let (c, mut search) = (cluster(nodes.into(), vec![]), NodeSearch::default());
+        let (c, mut search) = (cache_with(nodes.into(), vec![]), NodeSearch::default());
         let e =
             schedule(&requesting("p", "100"), &c, &mut search).expect_err("the pod is too large");
         assert_eq!(
@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn only_the_nodes_that_the_affinity_names_are_filtered() {
         let nodes = ["a", "b", "c"].map(|n| node(n, &json!({}), &json!({})));
-        let c = cluster(nodes.into(), vec![(requesting("x", "4"), "b")]);
+        let c = cache_with(nodes.into(), vec![(requesting("x", "4"), "b")]);
         let on = |name: &str, cpu: &str| {
             let field = json!({"key": "metadata.name", "operator": "In", "values": [name]});
             let terms = json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
@@ -282,7 +282,7 @@ mod tests {
                 .map(|n| node(n, &json!({}), &json!({})))
                 .into()
         };
-        let c = cluster(
+        let c = cache_with(
             nodes(),
             vec![(requesting("x", "2"), "a"), (requesting("y", "1"), "b")],
         );
@@ -293,7 +293,7 @@ mod tests {
                 Ok("c".into())
             );
         }
-        let c = cluster(nodes(), vec![]);
+        let c = cache_with(nodes(), vec![]);
         let seen: BTreeSet<_> = (0..9)
             .filter_map(|_| schedule(&requesting("p", "1"), &c, &mut search).ok())
             .collect();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 pub use csi::{CsiDriver, CsiNode, CsiObjects, CsiStorageCapacity, VolumeAttachment};
 use kontiki_reconcile::volumes::{
-    ClaimReference, PersistentVolume, PersistentVolumeClaim, StorageClass, volumes_for,
+    ClaimReference, PersistentVolume, PersistentVolumeClaim, StorageClass, find_matching_volumes,
 };
 
 /// Claims by namespace and name, volumes and classes by name.
@@ -27,7 +27,7 @@ impl StorageObjects {
     /// Stores a claim, or removes a deleted one.
     pub fn set_claim(&mut self, claim: &Arc<PersistentVolumeClaim>, is_deleted: bool) {
         let m = &claim.metadata;
-        set(
+        insert_or_remove(
             &mut self.claims,
             (m.namespace.clone(), m.name.clone()),
             claim,
@@ -39,7 +39,7 @@ impl StorageObjects {
     pub fn set_volume(&mut self, volume: &Arc<PersistentVolume>, is_deleted: bool) {
         let name = &volume.metadata.name;
         self.reserved.retain(|_, v| v.metadata.name != *name);
-        set(
+        insert_or_remove(
             &mut self.volumes,
             volume.metadata.name.clone(),
             volume,
@@ -67,13 +67,16 @@ impl StorageObjects {
     }
 
     /// The unmodified state of the volume that is reserved for a claim, while the reservation is not written yet.
-    pub fn reserved_for(&self, claim: &PersistentVolumeClaim) -> Option<&Arc<PersistentVolume>> {
+    pub fn unwritten_reservation(
+        &self,
+        claim: &PersistentVolumeClaim,
+    ) -> Option<&Arc<PersistentVolume>> {
         let m = &claim.metadata;
         self.reserved.get(&(m.namespace.clone(), m.name.clone()))
     }
 
     /// Cancels a reservation that was not written.
-    pub fn release(&mut self, namespace: &str, claim: &str) {
+    pub fn cancel_reservation(&mut self, namespace: &str, claim: &str) {
         let key = (namespace.to_owned(), claim.to_owned());
         if let Some(volume) = self.reserved.remove(&key) {
             let name = volume.metadata.name.clone();
@@ -83,7 +86,7 @@ impl StorageObjects {
 
     /// Stores a class, or removes a deleted one.
     pub fn set_class(&mut self, class: &Arc<StorageClass>, is_deleted: bool) {
-        set(
+        insert_or_remove(
             &mut self.classes,
             class.metadata.name.clone(),
             class,
@@ -107,8 +110,8 @@ impl StorageObjects {
     }
 
     /// The volumes that a claim can have, the best first.
-    pub fn volumes_for(&self, claim: &PersistentVolumeClaim) -> Vec<Arc<PersistentVolume>> {
-        volumes_for(claim, self.volumes.values())
+    pub fn candidate_volumes(&self, claim: &PersistentVolumeClaim) -> Vec<Arc<PersistentVolume>> {
+        find_matching_volumes(claim, self.volumes.values())
     }
 
     /// The driver and the unique name of the CSI volume that a claim has, or will have.
@@ -125,7 +128,7 @@ impl StorageObjects {
     }
 }
 
-fn set<K: std::hash::Hash + Eq, V>(
+fn insert_or_remove<K: std::hash::Hash + Eq, V>(
     objects: &mut HashMap<K, Arc<V>>,
     key: K,
     value: &Arc<V>,

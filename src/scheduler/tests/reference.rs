@@ -15,24 +15,24 @@ const KEYS: [&str; 2] = ["kubernetes.io/hostname", "zone"];
 const APPS: [&str; 3] = ["a", "b", "c"];
 
 /// An affinity term or a spread constraint: the indices of its topology key in `KEYS` and of the app that it selects in `APPS`.
-type Choice = (usize, usize);
+type KeyAndApp = (usize, usize);
 
 #[derive(Clone, Debug)]
-struct Spec {
+struct PodParameters {
     app: usize,
-    affinity: Option<Choice>,
-    anti_affinity: Option<Choice>,
-    spread: Vec<(Choice, i64)>,
+    affinity: Option<KeyAndApp>,
+    anti_affinity: Option<KeyAndApp>,
+    spread: Vec<(KeyAndApp, i64)>,
     /// The zone that the pod's node selector requires.
     zone: Option<usize>,
     is_terminating: bool,
     in_other_namespace: bool,
 }
 
-impl Spec {
+impl PodParameters {
     fn pod(&self, name: usize) -> Pod {
         let selector = |app: usize| json!({"matchLabels": {"app": APPS[app]}});
-        let term = |(key, app): Choice| {
+        let term = |(key, app): KeyAndApp| {
             let term = json!({"topologyKey": KEYS[key], "labelSelector": selector(app)});
             json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]})
         };
@@ -58,13 +58,13 @@ impl Spec {
 #[derive(Clone, Debug)]
 enum ClusterChange {
     /// A node with or without a zone.
-    Node(usize, Option<usize>),
+    NodeSet(usize, Option<usize>),
     NodeRemoved(usize),
-    Pod(usize, Spec, usize),
+    PodAssigned(usize, PodParameters, usize),
     PodRemoved(usize),
 }
 
-fn specs() -> impl Strategy<Value = Spec> {
+fn specs() -> impl Strategy<Value = PodParameters> {
     let choice = || prop::option::weighted(0.3, (0..KEYS.len(), 0..APPS.len()));
     let spread = prop::collection::vec(((0..KEYS.len(), 0..APPS.len()), 1_i64..3), 0..3);
     let flag = || prop::bool::weighted(0.15);
@@ -79,14 +79,16 @@ fn specs() -> impl Strategy<Value = Spec> {
         flag(),
     );
     all.prop_map(
-        |(app, affinity, anti_affinity, spread, zone, is_terminating, in_other_namespace)| Spec {
-            app,
-            affinity,
-            anti_affinity,
-            spread,
-            zone,
-            is_terminating,
-            in_other_namespace,
+        |(app, affinity, anti_affinity, spread, zone, is_terminating, in_other_namespace)| {
+            PodParameters {
+                app,
+                affinity,
+                anti_affinity,
+                spread,
+                zone,
+                is_terminating,
+                in_other_namespace,
+            }
         },
     )
 }
@@ -94,9 +96,9 @@ fn specs() -> impl Strategy<Value = Spec> {
 fn steps() -> impl Strategy<Value = Vec<ClusterChange>> {
     let node = (0_usize..5, prop::option::weighted(0.8, 0_usize..3));
     let step = prop_oneof![
-        3 => node.prop_map(|(n, zone)| ClusterChange::Node(n, zone)),
+        3 => node.prop_map(|(n, zone)| ClusterChange::NodeSet(n, zone)),
         1 => (0_usize..5).prop_map(ClusterChange::NodeRemoved),
-        8 => (0_usize..12, specs(), 0_usize..5).prop_map(|(p, spec, n)| ClusterChange::Pod(p, spec, n)),
+        8 => (0_usize..12, specs(), 0_usize..5).prop_map(|(p, spec, n)| ClusterChange::PodAssigned(p, spec, n)),
         2 => (0_usize..12).prop_map(ClusterChange::PodRemoved),
     ];
     prop::collection::vec(step, 0..40)
@@ -111,7 +113,7 @@ struct ReferenceCluster {
 impl ReferenceCluster {
     fn apply(&mut self, step: ClusterChange, cache: &mut SchedulerCache) {
         match step {
-            ClusterChange::Node(n, zone) => {
+            ClusterChange::NodeSet(n, zone) => {
                 let mut labels = json!({KEYS[0]: n.to_string()});
                 if let Some(zone) = zone {
                     labels[KEYS[1]] = zone.to_string().into();
@@ -126,7 +128,7 @@ impl ReferenceCluster {
                 cache.remove_node(&n.to_string());
                 self.nodes.remove(&n);
             }
-            ClusterChange::Pod(p, mut spec, n) => {
+            ClusterChange::PodAssigned(p, mut spec, n) => {
                 // The same number is the same UID, and an update cannot move a pod to another namespace.
                 if let Some((existing, _)) = self.pods.get(&p) {
                     spec.in_other_namespace = existing.metadata.namespace == "other";
@@ -142,7 +144,10 @@ impl ReferenceCluster {
     }
 
     /// The pods on existing nodes, with the value of the node's label.
-    fn pods_with<'a>(&'a self, key: &'a str) -> impl Iterator<Item = (&'a Pod, &'a String)> + 'a {
+    fn pods_with_domain<'a>(
+        &'a self,
+        key: &'a str,
+    ) -> impl Iterator<Item = (&'a Pod, &'a String)> + 'a {
         self.pods.values().filter_map(move |(p, n)| {
             let node = self.nodes.get(n)?;
             Some((p, node.metadata.labels.get(key)?))
@@ -163,31 +168,31 @@ impl ReferenceCluster {
                 return false;
             };
             let mut selected = self
-                .pods_with(&t.topology_key)
+                .pods_with_domain(&t.topology_key)
                 .filter(|(p, _)| selects(t, pod, p));
             let is_first = selected.next().is_none() && selects(t, pod, pod);
             let mut selected = self
-                .pods_with(&t.topology_key)
+                .pods_with_domain(&t.topology_key)
                 .filter(|(p, _)| selects(t, pod, p));
             is_first || selected.any(|(_, v)| v == value)
         })
     }
 
     fn has_no_conflict(&self, pod: &Pod, node: &SchedulerNode) -> bool {
-        let is_near = |t: &PodAffinityTerm, other: &Pod| {
-            let mut near = self.pods_with(&t.topology_key);
+        let is_in_same_domain = |t: &PodAffinityTerm, other: &Pod| {
+            let mut near = self.pods_with_domain(&t.topology_key);
             let value = node.metadata.labels.get(&t.topology_key);
             near.any(|(p, v)| p.metadata.uid == other.metadata.uid && Some(v) == value)
         };
         self.pods.values().all(|(other, _)| {
-            let ours = &pod.spec.affinity.pod_anti_affinity.required;
-            let theirs = &other.spec.affinity.pod_anti_affinity.required;
-            !ours
+            let incoming_terms = &pod.spec.affinity.pod_anti_affinity.required;
+            let existing_terms = &other.spec.affinity.pod_anti_affinity.required;
+            !incoming_terms
                 .iter()
-                .any(|t| selects(t, pod, other) && is_near(t, other))
-                && !theirs
+                .any(|t| selects(t, pod, other) && is_in_same_domain(t, other))
+                && !existing_terms
                     .iter()
-                    .any(|t| selects(t, other, pod) && is_near(t, other))
+                    .any(|t| selects(t, other, pod) && is_in_same_domain(t, other))
         })
     }
 
@@ -252,7 +257,7 @@ proptest! {
         };
         let mut state = CycleState::new(&pod, &cache, &profile).expect("the pod passes the pre-filters");
         let index = cache.node(&node.to_string()).expect("it has a pod").index;
-        state.count_pod(&removed, index, -1);
+        state.adjust_for_pod(&removed, index, -1);
         for (node, info) in cache.nodes() {
             prop_assert_eq!(state.filter(info).is_ok(), cluster.fits(&pod, node), "without {}", victim);
         }

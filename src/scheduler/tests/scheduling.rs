@@ -14,7 +14,7 @@ mod devices;
 #[path = "scheduling/races.rs"]
 mod races;
 
-fn start(fake: &FakeApi) -> Tasks {
+fn start_scheduler(fake: &FakeApi) -> Tasks {
     let tasks = Tasks::default();
     let (informers, metrics) = (
         SharedInformerFactory::new(fake.api(), tasks.clone()),
@@ -34,7 +34,7 @@ fn pod(name: &str, cpu: &str) -> Value {
     json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec, "status": {"phase": "Pending"}})
 }
 
-fn bound(pods: &[Value]) -> Vec<&str> {
+fn assigned_nodes(pods: &[Value]) -> Vec<&str> {
     pods.iter()
         .filter_map(|p| p["spec"]["nodeName"].as_str())
         .collect()
@@ -43,7 +43,7 @@ fn bound(pods: &[Value]) -> Vec<&str> {
 #[tokio::test]
 async fn pods_are_bound_without_exceeding_the_resources_of_nodes() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_scheduler(&fake);
     fake.put(known::nodes(), node("a", "2"));
     fake.put(known::nodes(), node("b", "2"));
     for i in 0..5 {
@@ -55,11 +55,11 @@ async fn pods_are_bound_without_exceeding_the_resources_of_nodes() {
             .is_some_and(|c| c.iter().any(|c| c["reason"] == "Unschedulable"))
     };
     fake.wait_for(known::pods(), "bind four and mark one unschedulable", |p| {
-        bound(p).len() == 4 && p.iter().any(condition)
+        assigned_nodes(p).len() == 4 && p.iter().any(condition)
     })
     .await;
     let pods = fake.objects(known::pods());
-    let on_a = bound(&pods).iter().filter(|n| **n == "a").count();
+    let on_a = assigned_nodes(&pods).iter().filter(|n| **n == "a").count();
     assert_eq!(on_a, 2);
     let want = "0/2 nodes are available: 2 Insufficient cpu. no new claims to deallocate, preemption: 0/2 nodes are available: \
                 2 No preemption victims found for incoming pod.";
@@ -76,16 +76,16 @@ async fn pods_are_bound_without_exceeding_the_resources_of_nodes() {
         .and_then(|p| p["metadata"]["name"].as_str());
     fake.remove(known::pods(), "ns", deleted.expect("a pod is on node a"));
     fake.wait_for(known::pods(), "bind the last one", |p| {
-        bound(p).len() == 4 && p.len() == 4
+        assigned_nodes(p).len() == 4 && p.len() == 4
     })
     .await;
     tasks.stop().await;
 }
 
 #[tokio::test]
-async fn gated_pods_and_those_of_other_schedulers_are_not_bound() {
+async fn gated_pods_and_pods_of_other_schedulers_are_not_bound() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_scheduler(&fake);
     fake.put(known::nodes(), node("a", "2"));
     let mut gated = pod("gated", "1");
     gated["spec"]["schedulingGates"] = json!([{"name": "g"}]);
@@ -94,11 +94,11 @@ async fn gated_pods_and_those_of_other_schedulers_are_not_bound() {
     foreign["spec"]["schedulerName"] = "mine".into();
     fake.put(known::pods(), foreign);
     fake.put(known::pods(), pod("plain", "1"));
-    fake.wait_for(known::pods(), "bind one", |p| !bound(p).is_empty())
+    fake.wait_for(known::pods(), "bind one", |p| !assigned_nodes(p).is_empty())
         .await;
     gated["spec"]["schedulingGates"] = json!([]);
     fake.put(known::pods(), gated);
-    fake.wait_for(known::pods(), "bind two", |p| bound(p).len() == 2)
+    fake.wait_for(known::pods(), "bind two", |p| assigned_nodes(p).len() == 2)
         .await;
     let foreign = fake
         .object(known::pods(), "ns", "foreign")
@@ -116,14 +116,14 @@ async fn a_failed_binding_releases_the_resources() {
             && failures.fetch_add(1, std::sync::atomic::Ordering::SeqCst) == 0;
         first.then(|| CallError::Unavailable {
             reason: "on purpose".into(),
-            maybe_done: false,
+            maybe_executed: false,
         })
     });
-    let tasks = start(&fake);
+    let tasks = start_scheduler(&fake);
     fake.put(known::nodes(), node("a", "1"));
     fake.put(known::pods(), pod("p", "1"));
     let started = std::time::Instant::now();
-    fake.wait_for(known::pods(), "bound", |p| bound(p) == ["a"])
+    fake.wait_for(known::pods(), "bound", |p| assigned_nodes(p) == ["a"])
         .await;
     assert!(
         started.elapsed() >= Duration::from_millis(900),
@@ -147,7 +147,7 @@ async fn a_pod_preempts_pods_of_lower_priority() {
         p["metadata"]["finalizers"] = json!(["example.com/f"]);
         fake.put(known::pods(), p);
     }
-    let tasks = start(&fake);
+    let tasks = start_scheduler(&fake);
     fake.put(known::pods(), with_priority("important", 9));
     let find = |pods: &[Value], name: &str| {
         let mut pods = pods.iter();
@@ -198,7 +198,7 @@ async fn each_volume_is_reserved_for_one_claim() {
             json!([{"name": "data", "persistentVolumeClaim": {"claimName": name}}]);
         fake.put(known::pods(), pod);
     }
-    let tasks = start(&fake);
+    let tasks = start_scheduler(&fake);
     let is_reserved = |v: &Value| v["spec"]["claimRef"]["uid"].is_string();
     fake.wait_for(known::persistentvolumes(), "reserve both", |v| {
         v.iter().all(is_reserved)
@@ -214,7 +214,7 @@ async fn each_volume_is_reserved_for_one_claim() {
         fake.put(known::persistentvolumeclaims(), claim);
     }
     fake.wait_for(known::pods(), "bind both", |p| {
-        let mut nodes = bound(p);
+        let mut nodes = assigned_nodes(p);
         nodes.sort_unstable();
         nodes == ["a", "b"]
     })
@@ -224,14 +224,14 @@ async fn each_volume_is_reserved_for_one_claim() {
 
 /// During a change of leader, two schedulers can briefly bind the same pods.
 #[tokio::test]
-async fn two_schedulers_bind_each_pod_once_and_keep_count() {
+async fn two_schedulers_bind_each_pod_once_and_account_for_its_resources() {
     let fake = FakeApi::default();
     fake.put(known::nodes(), node("a", "4"));
-    let tasks = [start(&fake), start(&fake)];
+    let tasks = [start_scheduler(&fake), start_scheduler(&fake)];
     for i in 0..4 {
         fake.put(known::pods(), pod(&format!("p{i}"), "1"));
     }
-    fake.wait_for(known::pods(), "bind all", |p| bound(p).len() == 4)
+    fake.wait_for(known::pods(), "bind all", |p| assigned_nodes(p).len() == 4)
         .await;
     fake.put(known::pods(), pod("late", "1"));
     let is_unschedulable = |p: &Value| {
@@ -244,7 +244,7 @@ async fn two_schedulers_bind_each_pod_once_and_keep_count() {
     .await;
     fake.remove(known::pods(), "ns", "p0");
     fake.wait_for(known::pods(), "bind the waiting pod", |p| {
-        bound(p).len() == 4
+        assigned_nodes(p).len() == 4
     })
     .await;
     for t in tasks {

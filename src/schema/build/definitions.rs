@@ -30,15 +30,15 @@ pub(crate) fn collect(facts: &Facts) -> BTreeMap<String, Value> {
             },
         }),
     );
-    for kind in facts.kinds.iter().filter(|k| k.listed) {
+    for kind in facts.kinds.iter().filter(|k| k.has_list_verb) {
         let item = name_of(&definitions, &kind.group, &kind.version, &kind.kind);
         definitions.insert(
             format!("{item}List"),
-            list_of(&definitions[&item], &item, &kind.kind),
+            list_definition(&definitions[&item], &item, &kind.kind),
         );
     }
     for (name, definition) in &mut definitions {
-        correct(name, definition, facts);
+        correct_required(name, definition, facts);
     }
     definitions
 }
@@ -68,7 +68,7 @@ pub(crate) fn name_of(
     name
 }
 
-fn list_of(item: &Value, name: &str, kind: &str) -> Value {
+fn list_definition(item: &Value, name: &str, kind: &str) -> Value {
     let description_of = |p: &str| item["properties"][p]["description"].clone();
     json!({
         "description": format!("{kind}List is a list of {kind} objects."),
@@ -84,7 +84,7 @@ fn list_of(item: &Value, name: &str, kind: &str) -> Value {
 }
 
 /// Corrects `required`, which differs from upstream for `metadata` and a few other fields.
-fn correct(name: &str, definition: &mut Value, facts: &Facts) {
+fn correct_required(name: &str, definition: &mut Value, facts: &Facts) {
     let Some(properties) = definition.get("properties").and_then(Value::as_object) else {
         return;
     };
@@ -99,13 +99,13 @@ fn correct(name: &str, definition: &mut Value, facts: &Facts) {
         .unwrap_or_default();
     let mut required: Vec<String> = properties
         .keys()
-        .filter(|p| match facts.go(name, p).required.as_str() {
+        .filter(|p| match facts.go_facts(name, p).required.as_str() {
             "yes" => true,
             "no" => false,
             _ => generated.contains(p) && *p != "metadata",
         })
         .cloned()
         .collect();
-    required.sort_by_key(|p| facts.order(name, p));
+    required.sort_by_key(|p| facts.field_order(name, p));
     definition["required"] = required.into();
 }

@@ -17,10 +17,10 @@ pub(crate) struct ListFact {
 #[derive(Clone, Default)]
 pub(crate) struct GoFact {
     /// How Go encodes the field: `pointer`, `value`, `always`, or empty for the predicted way.
-    pub(crate) go: String,
+    pub(crate) encoding: String,
     pub(crate) required: String,
     pub(crate) default: String,
-    pub(crate) values: String,
+    pub(crate) enum_values: String,
 }
 
 /// A resource of the catalogue (the list of built-in API resources).
@@ -29,16 +29,16 @@ pub(crate) struct BuiltinKind {
     pub(crate) version: String,
     pub(crate) kind: String,
     /// Whether the resource has the verb `list`.
-    pub(crate) listed: bool,
+    pub(crate) has_list_verb: bool,
 }
 
 pub(crate) struct Facts {
     pub(crate) lists: HashMap<(String, String), ListFact>,
-    pub(crate) go: HashMap<(String, String), GoFact>,
+    pub(crate) go_facts: HashMap<(String, String), GoFact>,
     pub(crate) unions: HashMap<String, String>,
     pub(crate) kinds: Vec<BuiltinKind>,
     /// The index of a field in its Go struct, by message and lower-case field name.
-    pub(crate) order: HashMap<(String, String), usize>,
+    pub(crate) field_order: HashMap<(String, String), usize>,
 }
 
 fn rows(path: &str) -> Vec<Vec<String>> {
@@ -62,10 +62,10 @@ impl Facts {
         });
         let go = rows("facts/go-fields.tsv").into_iter().map(|r| {
             let fact = GoFact {
-                go: r[2].clone(),
+                encoding: r[2].clone(),
                 required: r[3].clone(),
                 default: r[4].clone(),
-                values: r[5].clone(),
+                enum_values: r[5].clone(),
             };
             ((r[0].clone(), r[1].clone()), fact)
         });
@@ -79,7 +79,7 @@ impl Facts {
                 group: r[0].clone(),
                 version: r[1].clone(),
                 kind: r[4].clone(),
-                listed: r[6].split(',').any(|v| v == "list"),
+                has_list_verb: r[6].split(',').any(|v| v == "list"),
             });
         let order = rows("facts/protobuf-fields.tsv")
             .into_iter()
@@ -87,23 +87,27 @@ impl Facts {
             .map(|(i, r)| ((r[0].clone(), r[1].to_lowercase()), i));
         Facts {
             lists: lists.collect(),
-            go: go.collect(),
+            go_facts: go.collect(),
             unions: unions.collect(),
             kinds: kinds.collect(),
-            order: order.collect(),
+            field_order: order.collect(),
         }
     }
 
     /// The `go-fields.tsv` row of a property. Older API versions without a row use the row of `v1`.
-    pub(crate) fn go(&self, definition: &str, property: &str) -> GoFact {
-        let get = |d: &str| self.go.get(&(d.to_owned(), property.to_owned())).cloned();
+    pub(crate) fn go_facts(&self, definition: &str, property: &str) -> GoFact {
+        let get = |d: &str| {
+            self.go_facts
+                .get(&(d.to_owned(), property.to_owned()))
+                .cloned()
+        };
         get(definition)
-            .or_else(|| get(&stable(definition)?))
+            .or_else(|| get(&v1_name(definition)?))
             .unwrap_or_default()
     }
 
     /// The `list-facts.tsv` row of a property.
-    pub(crate) fn list(&self, definition: &str, property: &str) -> ListFact {
+    pub(crate) fn list_fact(&self, definition: &str, property: &str) -> ListFact {
         self.lists
             .get(&(definition.to_owned(), property.to_owned()))
             .cloned()
@@ -111,11 +115,11 @@ impl Facts {
     }
 
     /// The index of a property in its Go struct, for the order of `required`.
-    pub(crate) fn order(&self, definition: &str, property: &str) -> usize {
+    pub(crate) fn field_order(&self, definition: &str, property: &str) -> usize {
         let message = definition
             .replacen("io.k8s.", "k8s.io.", 1)
             .replace('-', "_");
-        self.order
+        self.field_order
             .get(&(message, property.to_lowercase()))
             .copied()
             .unwrap_or(usize::MAX)
@@ -123,7 +127,7 @@ impl Facts {
 }
 
 /// The name of the `v1` definition for an alpha or beta definition.
-fn stable(definition: &str) -> Option<String> {
+fn v1_name(definition: &str) -> Option<String> {
     let mut parts: Vec<&str> = definition.split('.').collect();
     let at = parts.len().checked_sub(2)?;
     if !parts[at].contains("alpha") && !parts[at].contains("beta") {

@@ -12,7 +12,7 @@ use serde_json::Value;
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.";
 
 /// Messages whose JSON form is not an object, by name suffix.
-const SPECIAL: [(&str, char); 12] = [
+const NON_OBJECT_MESSAGES: [(&str, char); 12] = [
     (".api.resource.Quantity", 'Q'),
     (".meta.v1.Time", 'T'),
     (".meta.v1.MicroTime", 'U'),
@@ -37,16 +37,16 @@ struct Row {
 /// Generates the table for all messages that the definitions refer to.
 pub(crate) fn table(definitions: &BTreeMap<String, Value>) -> String {
     let messages = messages();
-    let mut wanted: Vec<String> = definitions.keys().map(|d| message_of(d)).collect();
-    wanted.extend(
+    let mut pending: Vec<String> = definitions.keys().map(|d| message_of(d)).collect();
+    pending.extend(
         messages
             .keys()
             .filter(|m| definition_of(m).starts_with(META))
             .cloned(),
     );
     let mut lines: BTreeMap<String, Option<String>> = BTreeMap::new();
-    while let Some(message) = wanted.pop() {
-        if lines.contains_key(&message) || special(&message).is_some() {
+    while let Some(message) = pending.pop() {
+        if lines.contains_key(&message) || non_object_code(&message).is_some() {
             continue;
         }
         lines.insert(message.clone(), None);
@@ -54,7 +54,7 @@ pub(crate) fn table(definitions: &BTreeMap<String, Value>) -> String {
             .get(&message)
             .map(Vec::as_slice)
             .unwrap_or_default();
-        wanted.extend(
+        pending.extend(
             rows.iter()
                 .filter_map(|r| resolve_message(&message, &r.ty, &messages)),
         );
@@ -83,8 +83,10 @@ pub(crate) fn table(definitions: &BTreeMap<String, Value>) -> String {
                 _ => "",
             };
             let ty = match &reference {
-                Some(m) => special(m).map_or_else(|| format!("M{}", line_numbers[m]), String::from),
-                None => scalar(&row.ty).to_string(),
+                Some(m) => {
+                    non_object_code(m).map_or_else(|| format!("M{}", line_numbers[m]), String::from)
+                }
+                None => scalar_code(&row.ty).to_string(),
             };
             let name = property.unwrap_or(&row.field);
             let _ = write!(text, "\t{name}:{}:{shape}{ty}", row.number);
@@ -143,8 +145,10 @@ fn normalized_name(name: &str) -> String {
         .collect()
 }
 
-fn special(message: &str) -> Option<char> {
-    let found = SPECIAL.iter().find(|(end, _)| message.ends_with(end));
+fn non_object_code(message: &str) -> Option<char> {
+    let found = NON_OBJECT_MESSAGES
+        .iter()
+        .find(|(end, _)| message.ends_with(end));
     found.map(|(_, letter)| *letter)
 }
 
@@ -164,7 +168,7 @@ fn is_scalar(ty: &str) -> bool {
     )
 }
 
-fn scalar(ty: &str) -> char {
+fn scalar_code(ty: &str) -> char {
     match element_type(ty) {
         "string" => 's',
         "int32" | "int64" => 'i',

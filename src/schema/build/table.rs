@@ -23,11 +23,11 @@ pub(crate) struct Table {
 }
 
 struct Writer<'a> {
-    all: &'a BTreeMap<String, Value>,
-    numbers: BTreeMap<&'a str, usize>,
+    definitions: &'a BTreeMap<String, Value>,
+    definition_indices: BTreeMap<&'a str, usize>,
     facts: &'a Facts,
     descriptions: String,
-    seen: BTreeMap<String, usize>,
+    description_offsets: BTreeMap<String, usize>,
 }
 
 /// Generates the table.
@@ -38,11 +38,11 @@ pub(crate) fn write(all: &BTreeMap<String, Value>, facts: &Facts) -> Table {
         .map(|(i, n)| (n.as_str(), i))
         .collect();
     let mut w = Writer {
-        all,
-        numbers,
+        definitions: all,
+        definition_indices: numbers,
         facts,
         descriptions: String::new(),
-        seen: BTreeMap::new(),
+        description_offsets: BTreeMap::new(),
     };
     let mut table = Table::default();
     for (name, definition) in all {
@@ -57,15 +57,15 @@ pub(crate) fn write(all: &BTreeMap<String, Value>, facts: &Facts) -> Table {
 
 impl Writer<'_> {
     fn definition(&mut self, name: &str, definition: &Value, out: &mut String) {
-        let list = self.facts.list(name, "");
+        let list = self.facts.list_fact(name, "");
         let map_type = map_type(&list);
         let union = self.facts.unions.get(name).cloned().unwrap_or_default();
-        let description = self.describe(definition);
-        let ty = match special(name) {
+        let description = self.intern_description(definition);
+        let ty = match custom_json_type(name) {
             Some(ty) => ty.to_owned(),
             // A struct without fields still drops unknown fields.
             None if definition["type"] == "object" => "o".to_owned(),
-            None => self.ty(definition, &ListFact::default()),
+            None => self.type_code(definition, &ListFact::default()),
         };
         writeln!(out, "{ty}\t{map_type}\t{union}\t{description}")
             .expect("writing to a string succeeds");
@@ -95,8 +95,8 @@ impl Writer<'_> {
         out: &mut String,
     ) {
         let (go, list) = (
-            self.facts.go(name, property_name),
-            self.facts.list(name, property_name),
+            self.facts.go_facts(name, property_name),
+            self.facts.list_fact(name, property_name),
         );
         let shape = self.shape(schema);
         let default = match go.default.as_str() {
@@ -116,10 +116,10 @@ impl Writer<'_> {
         if let Some(n) = required_index {
             write!(flags, "r{n}").expect("writing to a string succeeds");
         }
-        let ty = self.ty(schema, &list);
-        let description = self.describe(schema);
+        let ty = self.type_code(schema, &list);
+        let description = self.intern_description(schema);
         let (values, map, patch, key) = (
-            &go.values,
+            &go.enum_values,
             map_type(&list),
             &list.patch_strategy,
             &list.merge_key,
@@ -131,9 +131,9 @@ impl Writer<'_> {
         .expect("writing to a string succeeds");
     }
 
-    fn ty(&self, schema: &Value, list: &ListFact) -> String {
+    fn type_code(&self, schema: &Value, list: &ListFact) -> String {
         if let Some(r) = reference(schema) {
-            return format!("R{}", self.numbers[r]);
+            return format!("R{}", self.definition_indices[r]);
         }
         match (schema["type"].as_str(), schema["format"].as_str()) {
             (Some("string"), Some("byte")) if list.list_type == "atomic" => "ya".into(),
@@ -144,13 +144,13 @@ impl Writer<'_> {
             (Some("integer"), _) => "i".into(),
             (Some("number"), _) => "d".into(),
             (Some("array"), _) => {
-                let ty = self.ty(&schema["items"], &ListFact::default());
+                let ty = self.type_code(&schema["items"], &ListFact::default());
                 format!("[{}={}]{ty}", list.list_type, list.map_keys)
             }
             (Some("object"), _) if schema["additionalProperties"].is_object() => {
                 format!(
                     "{{}}{}",
-                    self.ty(&schema["additionalProperties"], &ListFact::default())
+                    self.type_code(&schema["additionalProperties"], &ListFact::default())
                 )
             }
             (Some("object"), _) if schema.get("properties").is_some() => "o".into(),
@@ -166,7 +166,7 @@ impl Writer<'_> {
             if r.ends_with(".Quantity") {
                 return Shape::Quantity;
             }
-            let structured = self.all[r].get("properties").is_some();
+            let structured = self.definitions[r].get("properties").is_some();
             return if structured {
                 Shape::Struct
             } else {
@@ -183,16 +183,16 @@ impl Writer<'_> {
     }
 
     /// Adds the description to the text of descriptions, without duplicates.
-    fn describe(&mut self, schema: &Value) -> String {
+    fn intern_description(&mut self, schema: &Value) -> String {
         let Some(text) = schema["description"].as_str().filter(|t| !t.is_empty()) else {
             return String::new();
         };
-        let at = match self.seen.get(text) {
+        let at = match self.description_offsets.get(text) {
             Some(at) => *at,
             None => {
                 let at = self.descriptions.len();
                 self.descriptions.push_str(text);
-                self.seen.insert(text.to_owned(), at);
+                self.description_offsets.insert(text.to_owned(), at);
                 at
             }
         };
@@ -223,7 +223,7 @@ fn map_type(list: &ListFact) -> &str {
 }
 
 /// Definitions whose JSON form does not follow from their Go fields.
-fn special(name: &str) -> Option<&'static str> {
+fn custom_json_type(name: &str) -> Option<&'static str> {
     Some(match name.strip_prefix("io.k8s.")? {
         "apimachinery.pkg.api.resource.Quantity" => "Quantity",
         "apimachinery.pkg.util.intstr.IntOrString" => "IntOrString",
@@ -273,7 +273,7 @@ fn omission(
         Shape::Opaque if property == "targetPort" || property == "port" => "0",
         _ => "null",
     };
-    match go.go.as_str() {
+    match go.encoding.as_str() {
         "pointer" => return ("p", ""),
         "value" => return ("v", ""),
         "always" if default.is_empty() && shape == Shape::Text => return ("a", "null"),

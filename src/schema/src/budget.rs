@@ -19,7 +19,7 @@ const OBJECT_BYTES: usize = 640;
 
 /// The document exceeds the limits of depth or memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Exceeded {
+pub enum LimitExceeded {
     /// The document is nested deeper than [`DEPTH_MAX`].
     #[error("exceeded max depth")]
     Depth,
@@ -31,7 +31,7 @@ pub enum Exceeded {
 /// The remaining memory and depth while a document is decoded.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    memory_bytes: usize,
+    remaining_bytes: usize,
     path_bytes: usize,
     depth: usize,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Budget {
 impl Default for Budget {
     fn default() -> Budget {
         Budget {
-            memory_bytes: MEMORY_BYTES_MAX,
+            remaining_bytes: MEMORY_BYTES_MAX,
             path_bytes: 0,
             depth: 0,
         }
@@ -47,28 +47,28 @@ impl Default for Budget {
 }
 
 impl Budget {
-    fn spend(&mut self, bytes: usize) -> Result<(), Exceeded> {
-        let left = self.memory_bytes.checked_sub(bytes);
-        self.memory_bytes = left.ok_or(Exceeded::Memory)?;
+    fn charge_bytes(&mut self, bytes: usize) -> Result<(), LimitExceeded> {
+        let left = self.remaining_bytes.checked_sub(bytes);
+        self.remaining_bytes = left.ok_or(LimitExceeded::Memory)?;
         Ok(())
     }
 
     /// Charges for a value.
-    pub(crate) fn value(&mut self) -> Result<(), Exceeded> {
-        self.spend(VALUE_BYTES + self.path_bytes)
+    pub(crate) fn charge_value(&mut self) -> Result<(), LimitExceeded> {
+        self.charge_bytes(VALUE_BYTES + self.path_bytes)
     }
 
     /// Charges for an object with one field.
-    pub(crate) fn object(&mut self) -> Result<(), Exceeded> {
-        self.spend(OBJECT_BYTES)
+    pub(crate) fn charge_object(&mut self) -> Result<(), LimitExceeded> {
+        self.charge_bytes(OBJECT_BYTES)
     }
 
     /// Enters a list or object whose name has this length.
-    pub(crate) fn enter(&mut self, name_bytes: usize) -> Result<(), Exceeded> {
+    pub(crate) fn enter(&mut self, name_bytes: usize) -> Result<(), LimitExceeded> {
         self.depth += 1;
         self.path_bytes += name_bytes;
         if self.depth > DEPTH_MAX {
-            return Err(Exceeded::Depth);
+            return Err(LimitExceeded::Depth);
         }
         Ok(())
     }
@@ -80,22 +80,28 @@ impl Budget {
     }
 
     /// Charges for a copy of a value under a name of this length.
-    pub(crate) fn copy(&mut self, name_bytes: usize, value: &Value) -> Result<(), Exceeded> {
-        self.value()?;
+    pub(crate) fn charge_copy(
+        &mut self,
+        name_bytes: usize,
+        value: &Value,
+    ) -> Result<(), LimitExceeded> {
+        self.charge_value()?;
         match value {
-            Value::String(text) => self.spend(text.len()),
+            Value::String(text) => self.charge_bytes(text.len()),
             Value::Array(items) => {
                 self.enter(name_bytes)?;
-                items.iter().try_for_each(|item| self.copy(0, item))?;
+                items
+                    .iter()
+                    .try_for_each(|item| self.charge_copy(0, item))?;
                 self.leave(name_bytes);
                 Ok(())
             }
             Value::Object(map) if !map.is_empty() => {
                 self.enter(name_bytes)?;
-                self.object()?;
+                self.charge_object()?;
                 for (name, value) in map {
-                    self.spend(name.len())?;
-                    self.copy(name.len(), value)?;
+                    self.charge_bytes(name.len())?;
+                    self.charge_copy(name.len(), value)?;
                 }
                 self.leave(name_bytes);
                 Ok(())
@@ -118,8 +124,11 @@ mod tests {
                 (0..1000).map(|i| (i.to_string(), 1.into())).collect();
             json!({name: leaves})
         };
-        assert_eq!(Budget::default().copy(0, &leaves("short")), Ok(()));
+        assert_eq!(Budget::default().charge_copy(0, &leaves("short")), Ok(()));
         let long = leaves(&"x".repeat(MEMORY_BYTES_MAX / 1000));
-        assert_eq!(Budget::default().copy(0, &long), Err(Exceeded::Memory));
+        assert_eq!(
+            Budget::default().charge_copy(0, &long),
+            Err(LimitExceeded::Memory)
+        );
     }
 }

@@ -19,7 +19,11 @@ static BUILTIN: LazyLock<Schemas> = LazyLock::new(|| Schemas {
         .lines()
         .map(|line| {
             let mut f = line.split('\t');
-            let (name, from, to) = (next(&mut f), number(next(&mut f)), number(next(&mut f)));
+            let (name, from, to) = (
+                next_column(&mut f),
+                number(next_column(&mut f)),
+                number(next_column(&mut f)),
+            );
             Definition::new(name, &SCHEMAS[from..to], parse)
         })
         .collect(),
@@ -85,7 +89,7 @@ pub fn definition_name(group: &str, version: &str, kind: &str) -> String {
     format!("{prefix}.{short}.{version}.{kind}")
 }
 
-fn next(fields: &mut std::str::Split<'static, char>) -> &'static str {
+fn next_column(fields: &mut std::str::Split<'static, char>) -> &'static str {
     fields
         .next()
         .expect("the table is made by the build script, with every column")
@@ -118,14 +122,14 @@ fn parse(name: &'static str, text: &'static str) -> Schema {
         .next()
         .expect("a definition has a first line")
         .split('\t');
-    let mut schema = ty(next(&mut columns));
-    schema.map_type = map_type(next(&mut columns));
-    schema.union = Cow::Borrowed(next(&mut columns));
-    schema.description = description(next(&mut columns));
+    let mut schema = parse_type(next_column(&mut columns));
+    schema.map_type = map_type(next_column(&mut columns));
+    schema.union = Cow::Borrowed(next_column(&mut columns));
+    schema.description = description(next_column(&mut columns));
     schema.name = Cow::Borrowed(name);
-    if schema.ty == Type::PropsOr {
+    if schema.ty == Type::JsonSchemaUnion {
         let props = name.split("JSONSchemaPropsOr").next().unwrap_or(name);
-        schema.additional = BUILTIN
+        schema.additional_properties = BUILTIN
             .definition(&format!("{props}JSONSchemaProps"))
             .map(SchemaRef::Named);
     }
@@ -134,41 +138,44 @@ fn parse(name: &'static str, text: &'static str) -> Schema {
 
 fn property(line: &'static str) -> Property {
     let mut columns = line.split('\t');
-    let name = Cow::Borrowed(next(&mut columns));
-    let schema = schema_ref(next(&mut columns));
-    let flags = next(&mut columns);
+    let name = Cow::Borrowed(next_column(&mut columns));
+    let schema = schema_ref(next_column(&mut columns));
+    let flags = next_column(&mut columns);
     let omit = match flags.as_bytes().first() {
         Some(b'a') => Omit::Never,
-        Some(b'v') => Omit::Zero,
-        _ => Omit::Null,
+        Some(b'v') => Omit::IfZero,
+        _ => Omit::IfNull,
     };
     let required = flags.split_once('r').and_then(|(_, n)| n.parse().ok());
-    let (default, empty) = (json(next(&mut columns)), json(next(&mut columns)));
-    let values = next(&mut columns);
+    let (default, empty) = (
+        json(next_column(&mut columns)),
+        json(next_column(&mut columns)),
+    );
+    let values = next_column(&mut columns);
     // The empty string can be one of several enum values, as in `HostPathType`.
     let values = if values.is_empty() {
         Vec::new()
     } else {
         values.split('|').map(Cow::Borrowed).collect()
     };
-    let map_type = map_type(next(&mut columns));
-    let strategy = next(&mut columns);
+    let map_type = map_type(next_column(&mut columns));
+    let strategy = next_column(&mut columns);
     let has_strategy = |s: &str| strategy.split(',').any(|x| x == s);
     let patch_strategy = PatchStrategy {
         merge: has_strategy("merge"),
         retain_keys: has_strategy("retainKeys"),
         replace: has_strategy("replace"),
     };
-    let patch_merge_key = Cow::Borrowed(next(&mut columns));
-    let description = description(next(&mut columns));
+    let patch_merge_key = Cow::Borrowed(next_column(&mut columns));
+    let description = description(next_column(&mut columns));
     Property {
         name,
         schema,
-        required,
+        required_index: required,
         omit,
-        empty,
+        empty_value: empty,
         default,
-        values,
+        enum_values: values,
         map_type,
         patch_strategy,
         patch_merge_key,
@@ -189,15 +196,15 @@ fn schema_ref(s: &'static str) -> SchemaRef {
         Some(n) if n.bytes().all(|b| b.is_ascii_digit()) => {
             SchemaRef::Named(&BUILTIN.definitions[number(n)])
         }
-        _ => SchemaRef::from(ty(s)),
+        _ => SchemaRef::from(parse_type(s)),
     }
 }
 
-fn ty(s: &'static str) -> Schema {
+fn parse_type(s: &'static str) -> Schema {
     if let Some(rest) = s.strip_prefix("{}") {
         return Schema {
             ty: Type::Map,
-            additional: Some(schema_ref(rest)),
+            additional_properties: Some(schema_ref(rest)),
             ..Schema::default()
         };
     }
@@ -247,7 +254,7 @@ fn ty(s: &'static str) -> Schema {
         "IntOrString" => Type::IntOrString,
         "RawObject" => Type::RawObject,
         "Json" => Type::Json,
-        "PropsOr" => Type::PropsOr,
+        "PropsOr" => Type::JsonSchemaUnion,
         other => unreachable!("the build script writes no type {other}"),
     };
     Schema {

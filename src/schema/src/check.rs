@@ -9,7 +9,7 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 
-use crate::budget::{Budget, Exceeded};
+use crate::budget::{Budget, LimitExceeded};
 use crate::json::type_name;
 use crate::scalar;
 use crate::schema::{Omit, Property, Schema, Type, is_zero};
@@ -18,7 +18,7 @@ pub use empty_lists::drop_empty_lists;
 mod empty_lists;
 
 /// The limit for reported unknown fields; further ones are dropped silently.
-pub const UNKNOWN_MAX: usize = 100;
+pub const UNKNOWN_FIELDS_MAX: usize = 100;
 
 /// How unknown fields are reported (`fieldValidation`). They are dropped in any case.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub enum Strictness {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
     /// The paths of dropped fields, as in `spec.containers[0].foo`; empty under [`Strictness::Ignore`].
-    pub unknown: Vec<String>,
+    pub unknown_fields: Vec<String>,
 }
 
 /// The value does not match its schema. `Display` gives upstream's message, without the prefix that
@@ -53,7 +53,7 @@ pub enum DecodeError {
         wanted: String,
     },
     /// Malformed text (a time, a quantity, base64), or an object that exceeds the limits.
-    Text(String),
+    Malformed(String),
 }
 
 impl fmt::Display for DecodeError {
@@ -79,16 +79,16 @@ impl fmt::Display for DecodeError {
                     "json: cannot unmarshal {found} into Go struct field {field} of type {wanted}"
                 )
             }
-            DecodeError::Text(text) => f.write_str(text),
+            DecodeError::Malformed(text) => f.write_str(text),
         }
     }
 }
 
 impl std::error::Error for DecodeError {}
 
-impl From<Exceeded> for DecodeError {
-    fn from(e: Exceeded) -> DecodeError {
-        DecodeError::Text(e.to_string())
+impl From<LimitExceeded> for DecodeError {
+    fn from(e: LimitExceeded) -> DecodeError {
+        DecodeError::Malformed(e.to_string())
     }
 }
 
@@ -115,21 +115,21 @@ pub(crate) fn check_request_body(
     strictness: Strictness,
 ) -> Result<Checked, DecodeError> {
     let mut checker = Checker {
-        report: strictness != Strictness::Ignore,
+        reports_unknown: strictness != Strictness::Ignore,
         unknown: Vec::new(),
         budget: Budget::default(),
     };
     if value.is_null() {
-        *value = zero(schema);
+        *value = zero_value(schema);
     }
     checker.value(schema, value, None)?;
     Ok(Checked {
-        unknown: checker.unknown,
+        unknown_fields: checker.unknown,
     })
 }
 
 /// The encoding of Go's zero value.
-pub fn zero(schema: &Schema) -> Value {
+pub fn zero_value(schema: &Schema) -> Value {
     match schema.ty {
         Type::String => Value::String(String::new()),
         Type::Int32 | Type::Int64 | Type::Number | Type::IntOrString => 0.into(),
@@ -137,7 +137,7 @@ pub fn zero(schema: &Schema) -> Value {
         Type::Quantity => "0".into(),
         Type::Struct => {
             let mut map = Map::new();
-            complete(schema, &mut map);
+            add_never_omitted_fields(schema, &mut map);
             Value::Object(map)
         }
         _ => Value::Null,
@@ -145,18 +145,18 @@ pub fn zero(schema: &Schema) -> Value {
 }
 
 /// Adds the fields that are never omitted.
-fn complete(schema: &Schema, map: &mut Map<String, Value>) {
-    for at in &schema.never_omitted {
+fn add_never_omitted_fields(schema: &Schema, map: &mut Map<String, Value>) {
+    for at in &schema.never_omitted_indices {
         let p = &schema.properties[usize::from(*at)];
         if !map.contains_key(p.name.as_ref()) {
-            map.insert(p.name.clone().into_owned(), empty(p));
+            map.insert(p.name.clone().into_owned(), empty_value(p));
         }
     }
 }
 
-fn empty(property: &Property) -> Value {
-    match &property.empty {
-        Some(Value::Object(_)) => zero(&property.schema),
+fn empty_value(property: &Property) -> Value {
+    match &property.empty_value {
+        Some(Value::Object(_)) => zero_value(&property.schema),
         Some(v) => v.clone(),
         None => Value::Null,
     }
@@ -179,7 +179,7 @@ enum Step<'a> {
 
 impl PathFrame<'_> {
     /// The name of the struct that contains this field.
-    fn owner(&self) -> &str {
+    fn struct_name(&self) -> &str {
         match self.step {
             Step::Field(_, owner) => owner,
             Step::Key(_) | Step::Index(_) => "",
@@ -238,17 +238,17 @@ fn go_field(frame: Option<&PathFrame<'_>>) -> String {
 /// The name of the Go type, as the decoder prints it.
 fn go_type(schema: &Schema) -> String {
     match schema.ty {
-        Type::Struct | Type::Quantity | Type::PropsOr | Type::Json | Type::RawObject
+        Type::Struct | Type::Quantity | Type::JsonSchemaUnion | Type::Json | Type::RawObject
             if !schema.name.is_empty() =>
         {
             let mut parts = schema.name.rsplitn(3, '.');
             let (kind, package) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
             format!("{package}.{kind}")
         }
-        Type::Struct | Type::Any | Type::RawObject | Type::Json | Type::PropsOr => {
+        Type::Struct | Type::Any | Type::RawObject | Type::Json | Type::JsonSchemaUnion => {
             "interface {}".into()
         }
-        Type::Map => match schema.additional.as_deref() {
+        Type::Map => match schema.additional_properties.as_deref() {
             Some(s) if s.ty == Type::Quantity => "v1.ResourceList".into(),
             Some(s) => format!("map[string]{}", go_type(s)),
             None => "map[string]interface {}".into(),
@@ -283,7 +283,7 @@ fn type_error(schema: &Schema, value: &Value, frame: Option<&PathFrame<'_>>) -> 
 }
 
 struct Checker {
-    report: bool,
+    reports_unknown: bool,
     unknown: Vec<String>,
     /// Limits the expansion of nulls and empty objects, each of which can become a struct of
     /// several hundred bytes.
@@ -314,29 +314,37 @@ impl Checker {
             {
                 Ok(())
             }
-            (Type::Bytes, Value::String(s)) => scalar::bytes(s).map_err(DecodeError::Text),
-            (Type::Time, Value::String(s)) => scalar::time(s).map_err(DecodeError::Text),
-            (Type::MicroTime, Value::String(s)) => scalar::micro_time(s).map_err(DecodeError::Text),
-            (Type::Quantity, _) => scalar::quantity(json).map_err(DecodeError::Text),
-            (Type::PropsOr, inner) => match (schema.additional.as_deref(), inner) {
-                (Some(props), Value::Object(map)) => self.object(props, map, frame),
-                (Some(props), Value::Array(items)) => {
-                    for (i, item) in items.iter_mut().enumerate() {
-                        if let Value::Object(map) = item {
-                            self.object(
-                                props,
-                                map,
-                                Some(&PathFrame {
-                                    parent: frame,
-                                    step: Step::Index(i),
-                                }),
-                            )?;
+            (Type::Bytes, Value::String(s)) => {
+                scalar::normalize_base64(s).map_err(DecodeError::Malformed)
+            }
+            (Type::Time, Value::String(s)) => {
+                scalar::normalize_time(s).map_err(DecodeError::Malformed)
+            }
+            (Type::MicroTime, Value::String(s)) => {
+                scalar::normalize_micro_time(s).map_err(DecodeError::Malformed)
+            }
+            (Type::Quantity, _) => scalar::normalize_quantity(json).map_err(DecodeError::Malformed),
+            (Type::JsonSchemaUnion, inner) => {
+                match (schema.additional_properties.as_deref(), inner) {
+                    (Some(props), Value::Object(map)) => self.object(props, map, frame),
+                    (Some(props), Value::Array(items)) => {
+                        for (i, item) in items.iter_mut().enumerate() {
+                            if let Value::Object(map) = item {
+                                self.object(
+                                    props,
+                                    map,
+                                    Some(&PathFrame {
+                                        parent: frame,
+                                        step: Step::Index(i),
+                                    }),
+                                )?;
+                            }
                         }
+                        Ok(())
                     }
-                    Ok(())
+                    _ => Ok(()),
                 }
-                _ => Ok(()),
-            },
+            }
             _ => Err(type_error(schema, json, frame)),
         }
     }
@@ -369,7 +377,7 @@ impl Checker {
         map: &mut Map<String, Value>,
         frame: Option<&PathFrame<'_>>,
     ) -> Result<(), DecodeError> {
-        let Some(field_schema) = schema.additional.as_deref() else {
+        let Some(field_schema) = schema.additional_properties.as_deref() else {
             return Ok(());
         };
         for (key, v) in map.iter_mut() {
@@ -395,9 +403,9 @@ impl Checker {
         if value.is_null() {
             *value = match schema.ty {
                 Type::Bytes => Value::String(String::new()),
-                _ => zero(schema),
+                _ => zero_value(schema),
             };
-            return Ok(self.budget.copy(0, value)?);
+            return Ok(self.budget.charge_copy(0, value)?);
         }
         self.value(schema, value, Some(frame))
     }
@@ -425,13 +433,13 @@ impl Checker {
             };
             let result = match (
                 properties.next_if(|p| p.name.as_ref() == key.as_str()),
-                schema.additional.as_deref(),
+                schema.additional_properties.as_deref(),
             ) {
                 (Some(p), _) => self.property(p, v, &here),
                 (None, Some(field_schema)) => self.element(field_schema, v, &here).map(|()| true),
                 (None, None) if schema.preserve_unknown => Ok(true),
                 (None, None) => {
-                    if self.report && self.unknown.len() < UNKNOWN_MAX {
+                    if self.reports_unknown && self.unknown.len() < UNKNOWN_FIELDS_MAX {
                         self.unknown.push(path(Some(&here)));
                     }
                     Ok(false)
@@ -445,10 +453,10 @@ impl Checker {
         match error {
             Some(e) => Err(e),
             None => {
-                if map.is_empty() && !schema.never_omitted.is_empty() {
-                    self.budget.object()?;
+                if map.is_empty() && !schema.never_omitted_indices.is_empty() {
+                    self.budget.charge_object()?;
                 }
-                complete(schema, map);
+                add_never_omitted_fields(schema, map);
                 Ok(())
             }
         }
@@ -467,11 +475,11 @@ impl Checker {
         self.value(&prop.schema, value, Some(frame))?;
         if is_zero(value)
             && frame.is_in_list()
-            && empty_lists::is_null_if_empty(frame.owner(), prop)
+            && empty_lists::is_null_if_empty(frame.struct_name(), prop)
         {
             *value = Value::Null;
         }
-        Ok(prop.omit != Omit::Zero || !is_zero(value))
+        Ok(prop.omit != Omit::IfZero || !is_zero(value))
     }
 }
 

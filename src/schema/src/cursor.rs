@@ -22,7 +22,7 @@ impl<'a> SchemaCursor<'a> {
     }
 
     /// The declared property `name` of an object.
-    pub(crate) fn declared(self, name: &str) -> Option<Self> {
+    pub(crate) fn declared_property(self, name: &str) -> Option<Self> {
         self.schema.property(name).map(|p| SchemaCursor {
             schema: &p.schema,
             property: Some(p),
@@ -32,9 +32,9 @@ impl<'a> SchemaCursor<'a> {
     /// The field `name` of an object: a declared property or a value of a map.
     pub(crate) fn field(self, name: &str) -> Option<Self> {
         // For `PropsOr`, `additional` is the schema of the whole object, not of its values.
-        let additional = self.schema.additional.as_deref();
-        let additional = additional.filter(|_| self.ty() != Type::PropsOr);
-        self.declared(name)
+        let additional = self.schema.additional_properties.as_deref();
+        let additional = additional.filter(|_| self.ty() != Type::JsonSchemaUnion);
+        self.declared_property(name)
             .or_else(|| additional.map(SchemaCursor::root))
     }
 
@@ -58,7 +58,10 @@ impl<'a> SchemaCursor<'a> {
             .map_or(self.schema.map_type, Property::map_type);
         // Free-form values have no schema for their parts.
         map_type == MapType::Atomic
-            || matches!(self.ty(), Type::RawObject | Type::Json | Type::PropsOr)
+            || matches!(
+                self.ty(),
+                Type::RawObject | Type::Json | Type::JsonSchemaUnion
+            )
     }
 
     pub(crate) fn ty(self) -> Type {
@@ -66,7 +69,7 @@ impl<'a> SchemaCursor<'a> {
     }
 
     /// Whether this is a list or object whose parts are owned separately.
-    pub(crate) fn is_map_or_list(self) -> bool {
+    pub(crate) fn is_granular(self) -> bool {
         match self.schema.ty {
             Type::Array => matches!(self.list_type(), ListType::Set | ListType::Map),
             Type::Struct | Type::Map => !self.is_atomic_map(),
@@ -75,12 +78,12 @@ impl<'a> SchemaCursor<'a> {
     }
 
     /// Whether a strategic merge patch merges this list instead of replacing it.
-    pub(crate) fn merges(self) -> bool {
+    pub(crate) fn has_merge_strategy(self) -> bool {
         self.property.is_some_and(|p| p.patch_strategy.merge)
     }
 
     /// Whether a strategic merge patch replaces this map as a whole.
-    pub(crate) fn replaces(self) -> bool {
+    pub(crate) fn has_replace_strategy(self) -> bool {
         self.property.is_some_and(|p| p.patch_strategy.replace)
     }
 
@@ -121,7 +124,7 @@ impl<'a> SchemaCursor<'a> {
                     schema: &p.schema,
                     property: Some(p),
                 },
-                p.empty.as_ref().unwrap_or(&Value::Null),
+                p.empty_value.as_ref().unwrap_or(&Value::Null),
             )
         })
     }
@@ -170,7 +173,7 @@ pub(crate) mod tests {
         Schema {
             ty,
             properties,
-            additional: subschema("additionalProperties"),
+            additional_properties: subschema("additionalProperties"),
             items: subschema("items"),
             list_type,
             list_map_keys: keys
@@ -189,15 +192,15 @@ pub(crate) mod tests {
         Property {
             name: name.to_owned().into(),
             schema: schema(doc).into(),
-            required: None,
+            required_index: None,
             omit: if always.is_some() {
                 Omit::Never
             } else {
-                Omit::Zero
+                Omit::IfZero
             },
-            empty: always.cloned(),
+            empty_value: always.cloned(),
             default: doc.get("default").cloned(),
-            values: Vec::new(),
+            enum_values: Vec::new(),
             map_type: MapType::Unset,
             patch_strategy: PatchStrategy {
                 merge: has("merge"),
@@ -210,7 +213,7 @@ pub(crate) mod tests {
     }
 
     /// A schema similar to that of workloads, with lists and maps of each type.
-    pub(crate) fn workload() -> Schema {
+    pub(crate) fn workload_schema() -> Schema {
         let string = || serde_json::json!({"type": "string"});
         let strings =
             || serde_json::json!({"type": "object", "additionalProperties": {"type": "string"}});

@@ -14,7 +14,7 @@ const SUMMARY_BYTES_MAX: usize = 30;
 
 /// The kind that a request expects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Expected<'a> {
+pub struct ExpectedKind<'a> {
     /// The group, or empty for the core group.
     pub group: &'a str,
     /// The version.
@@ -23,10 +23,10 @@ pub struct Expected<'a> {
     pub kind: &'a str,
 }
 
-impl Expected<'_> {
+impl ExpectedKind<'_> {
     /// The `apiVersion` of such an object.
     pub fn api_version(&self) -> String {
-        join(self.group, self.version)
+        group_version(self.group, self.version)
     }
 }
 
@@ -48,7 +48,7 @@ pub struct Decoded {
 pub fn decode(
     body: &[u8],
     schema: &Schema,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
     strictness: Strictness,
 ) -> Result<Decoded, ApiError> {
     let parsed = json::parse(body).map_err(|e| unrecognised(body, expected, &e.to_string()))?;
@@ -71,10 +71,10 @@ pub fn decode_value(
     duplicates: &[String],
     body: &[u8],
     schema: &Schema,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
     strictness: Strictness,
 ) -> Result<Decoded, ApiError> {
-    let (api_version, kind) = envelope(&value).map_err(|e| unrecognised(body, expected, &e))?;
+    let (api_version, kind) = type_meta(&value).map_err(|e| unrecognised(body, expected, &e))?;
     let (group, version) = match api_version.rsplit_once('/') {
         Some(gv) => gv,
         None if api_version.is_empty() => (expected.group, expected.version),
@@ -89,8 +89,8 @@ pub fn decode_value(
     };
     if (group, version, kind) != (expected.group, expected.version, expected.kind) {
         return Err(if Schemas::builtin().get(group, version, kind).is_none() {
-            let gv = join(group, version);
-            let scheme = scheme(expected.group);
+            let gv = group_version(group, version);
+            let scheme = go_scheme_location(expected.group);
             refuse(
                 kind,
                 version,
@@ -99,7 +99,7 @@ pub fn decode_value(
         } else if kind == expected.kind {
             ApiError::bad_request(format!(
                 "the API version in the data ({}) does not match the expected API version ({})",
-                join(group, version),
+                group_version(group, version),
                 expected.api_version()
             ))
         } else {
@@ -108,7 +108,7 @@ pub fn decode_value(
                 version,
                 &format!(
                     "converting ({version}.{kind}) to ({}.{}): unknown conversion",
-                    package(expected.group),
+                    go_package(expected.group),
                     expected.kind
                 ),
             )
@@ -120,7 +120,7 @@ pub fn decode_value(
     if strictness != Strictness::Ignore {
         warnings.extend(
             checked
-                .unknown
+                .unknown_fields
                 .iter()
                 .map(|p| format!("unknown field {p:?}")),
         );
@@ -140,7 +140,7 @@ pub fn decode_value(
 }
 
 /// The `apiVersion` and `kind` as written.
-fn envelope(value: &Value) -> Result<(&str, &str), String> {
+fn type_meta(value: &Value) -> Result<(&str, &str), String> {
     let map = match value {
         Value::Object(map) => map,
         Value::Null => return Ok(("", "")),
@@ -163,7 +163,7 @@ fn envelope(value: &Value) -> Result<(&str, &str), String> {
     Ok((text("apiVersion")?, text("kind")?))
 }
 
-fn join(group: &str, version: &str) -> String {
+fn group_version(group: &str, version: &str) -> String {
     if group.is_empty() {
         version.to_owned()
     } else {
@@ -172,7 +172,7 @@ fn join(group: &str, version: &str) -> String {
 }
 
 /// The error for a body without a known kind.
-fn unrecognised(body: &[u8], expected: Expected<'_>, why: &str) -> ApiError {
+fn unrecognised(body: &[u8], expected: ExpectedKind<'_>, why: &str) -> ApiError {
     let head = &body[..body.len().min(SUMMARY_BYTES_MAX)];
     let mut summary = match head.first() {
         None => "<empty>".to_owned(),
@@ -190,7 +190,7 @@ fn unrecognised(body: &[u8], expected: Expected<'_>, why: &str) -> ApiError {
 
 /// The source location of the Go scheme in which upstream registers a group's kinds. Upstream's
 /// error messages contain it.
-fn scheme(group: &str) -> &'static str {
+fn go_scheme_location(group: &str) -> &'static str {
     match group {
         "apiextensions.k8s.io" => "pkg/apiserver/apiserver.go:55",
         "apiregistration.k8s.io" => "pkg/apiserver/scheme/scheme.go:28",
@@ -199,7 +199,7 @@ fn scheme(group: &str) -> &'static str {
 }
 
 /// The Go package of a group's internal types.
-fn package(group: &str) -> &str {
+fn go_package(group: &str) -> &str {
     match group {
         "" => "core",
         g => g.split('.').next().unwrap_or(g),

@@ -8,7 +8,7 @@ use crate::schema::{Omit, Schema, is_zero};
 /// Sets the missing fields of `value` that have a default, recursively.
 pub fn default(schema: &Schema, value: &mut Value) {
     match value {
-        Value::Object(map) => object(schema, map),
+        Value::Object(map) => default_fields(schema, map),
         Value::Array(items) => {
             if let Some(item) = schema.items.as_deref() {
                 items.iter_mut().for_each(|v| default(item, v));
@@ -18,12 +18,12 @@ pub fn default(schema: &Schema, value: &mut Value) {
     }
 }
 
-fn object(schema: &Schema, map: &mut Map<String, Value>) {
-    for at in &schema.defaulted {
-        let p = &schema.properties[usize::from(*at)];
+fn default_fields(schema: &Schema, map: &mut Map<String, Value>) {
+    for index in &schema.defaulted_indices {
+        let p = &schema.properties[usize::from(*index)];
         let absent = map.get(p.name.as_ref()).is_none_or(|v| {
             // Missing and empty are the same for fields with `omitempty`. Null counts as missing unless it is allowed.
-            (v.is_null() && !p.schema.nullable) || (p.omit == Omit::Zero && is_zero(v))
+            (v.is_null() && !p.schema.nullable) || (p.omit == Omit::IfZero && is_zero(v))
         });
         if absent && let Some(d) = &p.default {
             map.insert(p.name.clone().into_owned(), d.clone());
@@ -41,7 +41,7 @@ fn object(schema: &Schema, map: &mut Map<String, Value>) {
         {}
         match (
             properties.next_if(|p| p.name.as_ref() == key.as_str()),
-            schema.additional.as_deref(),
+            schema.additional_properties.as_deref(),
         ) {
             (Some(p), _) => default(&p.schema, v),
             (None, Some(field_schema)) => default(field_schema, v),

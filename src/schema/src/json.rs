@@ -4,7 +4,7 @@
 use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
 
-use crate::budget::{Budget, Exceeded};
+use crate::budget::{Budget, LimitExceeded};
 
 /// The limit for reported duplicate fields.
 pub const DUPLICATES_MAX: usize = 100;
@@ -23,10 +23,10 @@ pub struct Parsed {
 pub enum SyntaxError {
     /// The body ends within a value, or is empty.
     #[error("unexpected end of JSON input")]
-    End,
+    UnexpectedEnd,
     /// An unexpected byte.
     #[error("invalid character {} {context}", quote(*.byte))]
-    Byte {
+    UnexpectedByte {
         /// The byte.
         byte: u8,
         /// The context, as in the message of Go.
@@ -34,10 +34,10 @@ pub enum SyntaxError {
     },
     /// The document exceeds the limits of depth or memory.
     #[error(transparent)]
-    Exceeded(#[from] Exceeded),
+    Exceeded(#[from] LimitExceeded),
     /// A number that is too large for a 64-bit float.
     #[error("json: cannot unmarshal number {0} into Go value of type float64")]
-    Number(String),
+    NumberOutOfRange(String),
 }
 
 /// Parses a whole body.
@@ -52,18 +52,18 @@ pub fn parse(body: &[u8]) -> Result<Parsed, SyntaxError> {
 pub(crate) fn parse_with_budget(body: &[u8], budget: &mut Budget) -> Result<Parsed, SyntaxError> {
     let mut p = Parser {
         body,
-        at: 0,
+        position: 0,
         budget,
         duplicates: Vec::new(),
     };
     let value = p.value(None)?;
-    p.space();
+    p.skip_whitespace();
     match p.peek() {
         None => Ok(Parsed {
             value,
             duplicates: p.duplicates,
         }),
-        Some(byte) => Err(SyntaxError::Byte {
+        Some(byte) => Err(SyntaxError::UnexpectedByte {
             byte,
             context: "after top-level value",
         }),
@@ -96,39 +96,39 @@ impl PathFrame<'_> {
 
 struct Parser<'a> {
     body: &'a [u8],
-    at: usize,
+    position: usize,
     budget: &'a mut Budget,
     duplicates: Vec<String>,
 }
 
 impl Parser<'_> {
     fn peek(&self) -> Option<u8> {
-        self.body.get(self.at).copied()
+        self.body.get(self.position).copied()
     }
 
-    fn space(&mut self) {
+    fn skip_whitespace(&mut self) {
         while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.peek() {
-            self.at += 1;
+            self.position += 1;
         }
     }
 
     /// The next byte that is not white space, without consuming it.
-    fn token(&mut self) -> Result<u8, SyntaxError> {
-        self.space();
-        self.peek().ok_or(SyntaxError::End)
+    fn peek_token(&mut self) -> Result<u8, SyntaxError> {
+        self.skip_whitespace();
+        self.peek().ok_or(SyntaxError::UnexpectedEnd)
     }
 
     fn value(&mut self, path: Option<&PathFrame<'_>>) -> Result<Value, SyntaxError> {
-        self.budget.value()?;
-        match self.token()? {
+        self.budget.charge_value()?;
+        match self.peek_token()? {
             b'{' => self.nested(path, |p| p.object(path)),
             b'[' => self.nested(path, |p| p.array(path)),
             b'"' => Ok(Value::String(self.string()?)),
-            b't' => self.literal("true", TRUE, Value::Bool(true)),
-            b'f' => self.literal("false", FALSE, Value::Bool(false)),
-            b'n' => self.literal("null", NULL, Value::Null),
+            b't' => self.literal("true", TRUE_CONTEXTS, Value::Bool(true)),
+            b'f' => self.literal("false", FALSE_CONTEXTS, Value::Bool(false)),
+            b'n' => self.literal("null", NULL_CONTEXTS, Value::Null),
             b'-' | b'0'..=b'9' => self.number(),
-            byte => Err(SyntaxError::Byte {
+            byte => Err(SyntaxError::UnexpectedByte {
                 byte,
                 context: "looking for beginning of value",
             }),
@@ -142,7 +142,7 @@ impl Parser<'_> {
     ) -> Result<Value, SyntaxError> {
         let name_bytes = path.and_then(|p| p.name.ok()).map_or(0, str::len);
         self.budget.enter(name_bytes)?;
-        self.at += 1;
+        self.position += 1;
         let v = f(self);
         self.budget.leave(name_bytes);
         v
@@ -150,28 +150,28 @@ impl Parser<'_> {
 
     fn object(&mut self, path: Option<&PathFrame<'_>>) -> Result<Value, SyntaxError> {
         let mut map = Map::new();
-        if self.token()? == b'}' {
-            self.at += 1;
+        if self.peek_token()? == b'}' {
+            self.position += 1;
             return Ok(Value::Object(map));
         }
-        self.budget.object()?;
+        self.budget.charge_object()?;
         loop {
-            let byte = self.token()?;
+            let byte = self.peek_token()?;
             if byte != b'"' {
-                return Err(SyntaxError::Byte {
+                return Err(SyntaxError::UnexpectedByte {
                     byte,
                     context: "looking for beginning of object key string",
                 });
             }
             let key = self.string()?;
-            let byte = self.token()?;
+            let byte = self.peek_token()?;
             if byte != b':' {
-                return Err(SyntaxError::Byte {
+                return Err(SyntaxError::UnexpectedByte {
                     byte,
                     context: "after object key",
                 });
             }
-            self.at += 1;
+            self.position += 1;
             let value = self.value(Some(&PathFrame {
                 parent: path,
                 name: Ok(&key),
@@ -181,17 +181,17 @@ impl Parser<'_> {
                     e.insert(value);
                 }
                 Entry::Occupied(mut e) => {
-                    self.duplicate(path, e.key());
+                    self.record_duplicate(path, e.key());
                     e.insert(value);
                 }
             }
-            let byte = self.token()?;
-            self.at += 1;
+            let byte = self.peek_token()?;
+            self.position += 1;
             match byte {
                 b',' => {}
                 b'}' => return Ok(Value::Object(map)),
                 byte => {
-                    return Err(SyntaxError::Byte {
+                    return Err(SyntaxError::UnexpectedByte {
                         byte,
                         context: "after object key:value pair",
                     });
@@ -200,7 +200,7 @@ impl Parser<'_> {
         }
     }
 
-    fn duplicate(&mut self, path: Option<&PathFrame<'_>>, key: &str) {
+    fn record_duplicate(&mut self, path: Option<&PathFrame<'_>>, key: &str) {
         if self.duplicates.len() < DUPLICATES_MAX {
             let mut path_text = String::new();
             let step = PathFrame {
@@ -216,8 +216,8 @@ impl Parser<'_> {
 
     fn array(&mut self, path: Option<&PathFrame<'_>>) -> Result<Value, SyntaxError> {
         let mut items = Vec::new();
-        if self.token()? == b']' {
-            self.at += 1;
+        if self.peek_token()? == b']' {
+            self.position += 1;
             return Ok(Value::Array(items));
         }
         loop {
@@ -225,13 +225,13 @@ impl Parser<'_> {
                 parent: path,
                 name: Err(items.len()),
             }))?);
-            let byte = self.token()?;
-            self.at += 1;
+            let byte = self.peek_token()?;
+            self.position += 1;
             match byte {
                 b',' => {}
                 b']' => return Ok(Value::Array(items)),
                 byte => {
-                    return Err(SyntaxError::Byte {
+                    return Err(SyntaxError::UnexpectedByte {
                         byte,
                         context: "after array element",
                     });
@@ -248,25 +248,25 @@ impl Parser<'_> {
     ) -> Result<Value, SyntaxError> {
         for (i, expected) in word.bytes().enumerate() {
             match self.peek() {
-                None => return Err(SyntaxError::End),
+                None => return Err(SyntaxError::UnexpectedEnd),
                 Some(byte) if byte != expected => {
-                    return Err(SyntaxError::Byte {
+                    return Err(SyntaxError::UnexpectedByte {
                         byte,
                         context: expecting[i],
                     });
                 }
-                Some(_) => self.at += 1,
+                Some(_) => self.position += 1,
             }
         }
         Ok(value)
     }
 
     fn digits(&mut self) -> usize {
-        let from = self.at;
+        let from = self.position;
         while let Some(b'0'..=b'9') = self.peek() {
-            self.at += 1;
+            self.position += 1;
         }
-        self.at - from
+        self.position - from
     }
 
     /// Requires at least one digit.
@@ -274,37 +274,37 @@ impl Parser<'_> {
         if self.digits() > 0 {
             return Ok(());
         }
-        Err(self
-            .peek()
-            .map_or(SyntaxError::End, |byte| SyntaxError::Byte { byte, context }))
+        Err(self.peek().map_or(SyntaxError::UnexpectedEnd, |byte| {
+            SyntaxError::UnexpectedByte { byte, context }
+        }))
     }
 
     fn number(&mut self) -> Result<Value, SyntaxError> {
-        let from = self.at;
+        let from = self.position;
         let negative = self.peek() == Some(b'-');
         if negative {
-            self.at += 1;
+            self.position += 1;
         }
         if self.peek() == Some(b'0') {
-            self.at += 1;
+            self.position += 1;
         } else {
             self.required_digits("in numeric literal")?;
         }
         let mut is_integer = true;
         if self.peek() == Some(b'.') {
             is_integer = false;
-            self.at += 1;
+            self.position += 1;
             self.required_digits("after decimal point in numeric literal")?;
         }
         if let Some(b'e' | b'E') = self.peek() {
             is_integer = false;
-            self.at += 1;
+            self.position += 1;
             if let Some(b'+' | b'-') = self.peek() {
-                self.at += 1;
+                self.position += 1;
             }
             self.required_digits("in exponent of numeric literal")?;
         }
-        let text = std::str::from_utf8(&self.body[from..self.at])
+        let text = std::str::from_utf8(&self.body[from..self.position])
             .expect("digits, signs and dots are ASCII");
         if is_integer {
             if let Ok(n) = text.parse::<i64>() {
@@ -317,21 +317,21 @@ impl Parser<'_> {
         let float = text.parse::<f64>().ok().and_then(Number::from_f64);
         float
             .map(Value::Number)
-            .ok_or_else(|| SyntaxError::Number(text.to_owned()))
+            .ok_or_else(|| SyntaxError::NumberOutOfRange(text.to_owned()))
     }
 
     fn string(&mut self) -> Result<String, SyntaxError> {
-        self.at += 1;
-        let from = self.at;
-        self.at += plain_bytes(&self.body[from..]);
-        match self.peek().ok_or(SyntaxError::End)? {
+        self.position += 1;
+        let from = self.position;
+        self.position += plain_bytes(&self.body[from..]);
+        match self.peek().ok_or(SyntaxError::UnexpectedEnd)? {
             b'"' => {
-                let raw = &self.body[from..self.at];
-                self.at += 1;
+                let raw = &self.body[from..self.position];
+                self.position += 1;
                 Ok(text(raw))
             }
-            b'\\' => self.escaped(from),
-            byte => Err(SyntaxError::Byte {
+            b'\\' => self.string_with_escapes(from),
+            byte => Err(SyntaxError::UnexpectedByte {
                 byte,
                 context: "in string literal",
             }),
@@ -339,37 +339,37 @@ impl Parser<'_> {
     }
 
     /// The rest of a string after a backslash.
-    fn escaped(&mut self, from: usize) -> Result<String, SyntaxError> {
-        let mut out = text(&self.body[from..self.at]);
+    fn string_with_escapes(&mut self, from: usize) -> Result<String, SyntaxError> {
+        let mut out = text(&self.body[from..self.position]);
         loop {
-            let byte = self.peek().ok_or(SyntaxError::End)?;
+            let byte = self.peek().ok_or(SyntaxError::UnexpectedEnd)?;
             match byte {
                 b'"' => {
-                    self.at += 1;
+                    self.position += 1;
                     return Ok(out);
                 }
                 b'\\' => {
-                    self.at += 1;
+                    self.position += 1;
                     self.escape(&mut out)?;
                 }
                 0..0x20 => {
-                    return Err(SyntaxError::Byte {
+                    return Err(SyntaxError::UnexpectedByte {
                         byte,
                         context: "in string literal",
                     });
                 }
                 _ => {
-                    let start = self.at;
-                    self.at += plain_bytes(&self.body[start..]);
-                    out.push_str(&text(&self.body[start..self.at]));
+                    let start = self.position;
+                    self.position += plain_bytes(&self.body[start..]);
+                    out.push_str(&text(&self.body[start..self.position]));
                 }
             }
         }
     }
 
     fn escape(&mut self, out: &mut String) -> Result<(), SyntaxError> {
-        let byte = self.peek().ok_or(SyntaxError::End)?;
-        self.at += 1;
+        let byte = self.peek().ok_or(SyntaxError::UnexpectedEnd)?;
+        self.position += 1;
         out.push(match byte {
             b'"' | b'\\' | b'/' => char::from(byte),
             b'b' => '\u{8}',
@@ -379,7 +379,7 @@ impl Parser<'_> {
             b't' => '\t',
             b'u' => self.unicode()?,
             byte => {
-                return Err(SyntaxError::Byte {
+                return Err(SyntaxError::UnexpectedByte {
                     byte,
                     context: "in string escape code",
                 });
@@ -391,14 +391,14 @@ impl Parser<'_> {
     fn hex(&mut self) -> Result<u32, SyntaxError> {
         let mut n = 0;
         for _ in 0..4 {
-            let byte = self.peek().ok_or(SyntaxError::End)?;
+            let byte = self.peek().ok_or(SyntaxError::UnexpectedEnd)?;
             let digit = char::from(byte).to_digit(16);
             n = n * 16
-                + digit.ok_or(SyntaxError::Byte {
+                + digit.ok_or(SyntaxError::UnexpectedByte {
                     byte,
                     context: "in \\u hexadecimal character escape",
                 })?;
-            self.at += 1;
+            self.position += 1;
         }
         Ok(n)
     }
@@ -407,15 +407,15 @@ impl Parser<'_> {
     /// U+FFFD.
     fn unicode(&mut self) -> Result<char, SyntaxError> {
         let first = self.hex()?;
-        if (0xD800..0xDC00).contains(&first) && self.body[self.at..].starts_with(b"\\u") {
-            let after_first = self.at;
-            self.at += 2;
+        if (0xD800..0xDC00).contains(&first) && self.body[self.position..].starts_with(b"\\u") {
+            let after_first = self.position;
+            self.position += 2;
             let second = self.hex()?;
             if (0xDC00..0xE000).contains(&second) {
                 let code = 0x10000 + ((first - 0xD800) << 10) + (second - 0xDC00);
                 return Ok(char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER));
             }
-            self.at = after_first;
+            self.position = after_first;
         }
         Ok(char::from_u32(first).unwrap_or(char::REPLACEMENT_CHARACTER))
     }
@@ -461,20 +461,20 @@ fn text(raw: &[u8]) -> String {
 }
 
 /// The context of Go's error for a wrong byte at each position of `true`; likewise `FALSE` and `NULL`.
-const TRUE: &[&str] = &[
+const TRUE_CONTEXTS: &[&str] = &[
     "looking for beginning of value",
     "in literal true (expecting 'r')",
     "in literal true (expecting 'u')",
     "in literal true (expecting 'e')",
 ];
-const FALSE: &[&str] = &[
+const FALSE_CONTEXTS: &[&str] = &[
     "looking for beginning of value",
     "in literal false (expecting 'a')",
     "in literal false (expecting 'l')",
     "in literal false (expecting 's')",
     "in literal false (expecting 'e')",
 ];
-const NULL: &[&str] = &[
+const NULL_CONTEXTS: &[&str] = &[
     "looking for beginning of value",
     "in literal null (expecting 'u')",
     "in literal null (expecting 'l')",

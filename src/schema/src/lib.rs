@@ -26,10 +26,10 @@ mod scalar;
 pub mod schema;
 pub mod yaml;
 
-pub use budget::{DEPTH_MAX, Exceeded, MEMORY_BYTES_MAX};
+pub use budget::{DEPTH_MAX, LimitExceeded, MEMORY_BYTES_MAX};
 pub use builtin::{Schemas, definition_name};
 pub use check::{Checked, DecodeError, Strictness, check};
-pub use decode::{Decoded, Expected, decode, decode_value};
+pub use decode::{Decoded, ExpectedKind, decode, decode_value};
 pub use default::default;
 pub use schema::{
     Definition, ListType, MapType, Omit, PatchStrategy, Property, Schema, SchemaRef, Type,

@@ -1,7 +1,7 @@
 //! Field ownership: `metadata.managedFields` and server-side apply. No I/O.
 //!
 //! Every write runs through this module once, after decoding and defaulting, and before the server
-//! sets its own fields (status on create, allocated addresses): [`on_write`] for create, update and
+//! sets its own fields (status on create, allocated addresses): [`update_managed_fields`] for create, update and
 //! patch, [`apply`] for apply. [`merge_configuration`] is for changes that get no field manager.
 //! The functions follow structured-merge-diff and the field manager of kube-apiserver.
 //!
@@ -12,10 +12,10 @@
 mod compare;
 mod config;
 mod fields;
-mod items;
+mod list_items;
 mod managers;
 mod merge;
-mod unowned;
+mod merge_configuration;
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -24,14 +24,14 @@ use serde_json::Value;
 
 pub use fields::{FieldSet, FieldsError};
 pub use managers::{Operation, UPDATE_MANAGERS_MAX};
-pub use unowned::merge_configuration;
+pub use merge_configuration::merge_configuration;
 
 use crate::cursor::SchemaCursor;
 use crate::json::{self, Parsed};
 use crate::schema::Schema;
-use compare::{Comparison, applied_fields, compare_objects, strip};
+use compare::{Comparison, applied_fields, compare_objects, strip_unownable_fields};
 use managers::Manager;
-use merge::{drop_nulls, empty_object, merge, remove};
+use merge::{drop_nulls, empty_object, merge, without_fields};
 
 const MANAGED_FIELDS: [&str; 2] = ["metadata", "managedFields"];
 
@@ -56,9 +56,9 @@ pub struct WriteContext<'a> {
     /// The time as RFC 3339 with seconds, in UTC.
     pub now: &'a str,
     /// Fields that the write leaves unchanged, such as `status` for the object itself; they get no owner.
-    pub ignored: Option<&'a FieldSet>,
+    pub ignored_fields: Option<&'a FieldSet>,
     /// The changes of the write in other API versions whose fields have different names.
-    pub versions: &'a [VersionChanges],
+    pub other_version_changes: &'a [VersionChanges],
 }
 
 /// The changes of a write in one API version of an object.
@@ -80,7 +80,7 @@ impl VersionChanges {
     ) -> VersionChanges {
         let mut comparison = compare_objects(SchemaCursor::root(schema), old, new);
         if let Some(ignored) = ignored {
-            comparison.subtract_trees(ignored);
+            comparison.subtract_subtrees(ignored);
         }
         let mut changed = comparison.modified;
         changed.union_with(comparison.added);
@@ -102,7 +102,7 @@ pub fn manager_api_versions(object: &Value) -> BTreeSet<&str> {
 }
 
 impl WriteContext<'_> {
-    fn own_changes(&self, comparison: Comparison) -> VersionChanges {
+    fn changes_in_write_version(&self, comparison: Comparison) -> VersionChanges {
         let Comparison {
             removed,
             modified: mut changed,
@@ -122,7 +122,7 @@ impl WriteContext<'_> {
         owner: &Manager,
         written: &'s VersionChanges,
     ) -> &'s VersionChanges {
-        let mut versions = self.versions.iter();
+        let mut versions = self.other_version_changes.iter();
         let in_owner_version = versions.find(|v| v.api_version == owner.api_version);
         in_owner_version.unwrap_or(written)
     }
@@ -222,24 +222,29 @@ fn conflicts_message(conflicts: &[Conflict]) -> String {
 ///
 /// Clients can change managed fields as in upstream: an empty list resets them; a missing or malformed list keeps the list of `old`. An
 /// existing object without managed fields does not get any.
-pub fn on_write(schema: &Schema, old: Option<&Value>, new: &mut Value, ctx: &WriteContext<'_>) {
+pub fn update_managed_fields(
+    schema: &Schema,
+    old: Option<&Value>,
+    new: &mut Value,
+    ctx: &WriteContext<'_>,
+) {
     let cursor = SchemaCursor::root(schema);
-    let given = managers::take(new);
+    let requested = managers::take_managed_fields(new);
     let live = old.and_then(|o| get(o, &MANAGED_FIELDS));
     let comparison = match old {
         Some(old) => differences(cursor, old, new, ctx),
         None => differences(cursor, &empty_object(cursor), new, ctx),
     };
-    if comparison.is_empty() && live.is_some() && given.as_ref() == live {
-        managers::set(new, given);
+    if comparison.is_empty() && live.is_some() && requested.as_ref() == live {
+        managers::set_managed_fields(new, requested);
         return;
     }
-    let mut owners = owners_before(given, live, ctx.subresource);
+    let mut owners = managers_before_write(requested, live, ctx.subresource);
     if owners.is_empty() && old.is_some_and(|o| !uid(o).is_empty()) {
         return;
     }
     if !comparison.is_empty() {
-        let written = ctx.own_changes(comparison);
+        let written = ctx.changes_in_write_version(comparison);
         for owner in &mut owners {
             let changes = ctx.changes_for(owner, &written);
             owner.fields.subtract(&changes.changed);
@@ -247,20 +252,24 @@ pub fn on_write(schema: &Schema, old: Option<&Value>, new: &mut Value, ctx: &Wri
         }
         owners.retain(|o| !o.fields.is_empty());
         if !written.changed.is_empty() {
-            managers::add(
+            managers::add_or_merge(
                 &mut owners,
                 ctx.as_manager(Operation::Update, written.changed),
             );
         }
-        managers::cap(&mut owners);
+        managers::cap_update_managers(&mut owners);
     }
     managers::encode(new, owners);
 }
 
 /// The managers before a write: those that the client has sent (`requested`) if they are usable, else those of the stored object.
-fn owners_before(given: Option<Value>, live: Option<&Value>, subresource: &str) -> Vec<Manager> {
+fn managers_before_write(
+    requested: Option<Value>,
+    live: Option<&Value>,
+    subresource: &str,
+) -> Vec<Manager> {
     let live = || managers::decode(live.cloned()).unwrap_or_default();
-    match given {
+    match requested {
         // Managed fields cannot be changed through a subresource.
         Some(Value::Array(list)) if subresource.is_empty() => {
             if is_reset(&list) {
@@ -289,8 +298,8 @@ fn differences(
     ctx: &WriteContext<'_>,
 ) -> Comparison {
     let mut comparison = compare_objects(cursor, old, new);
-    if let Some(ignored) = ctx.ignored {
-        comparison.subtract_trees(ignored);
+    if let Some(ignored) = ctx.ignored_fields {
+        comparison.subtract_subtrees(ignored);
     }
     comparison
 }
@@ -304,7 +313,7 @@ pub fn keep_times_if_unchanged(old: &Value, new: &mut Value) {
     let Some(Value::Array(list)) = get(new, &MANAGED_FIELDS) else {
         return;
     };
-    let same_but_time = |a: &Value, b: &Value| match (a.as_object(), b.as_object()) {
+    let equal_ignoring_time = |a: &Value, b: &Value| match (a.as_object(), b.as_object()) {
         (Some(a), Some(b)) => {
             let len_without_time = |m: &'_ serde_json::Map<String, Value>| {
                 m.len() - usize::from(m.contains_key("time"))
@@ -316,16 +325,19 @@ pub fn keep_times_if_unchanged(old: &Value, new: &mut Value) {
     };
     let live_list = live.as_array().map(Vec::as_slice).unwrap_or_default();
     if list.len() != live_list.len()
-        || !list.iter().zip(live_list).all(|(a, b)| same_but_time(a, b))
+        || !list
+            .iter()
+            .zip(live_list)
+            .all(|(a, b)| equal_ignoring_time(a, b))
     {
         return;
     }
-    if equal_but_managed_fields(old, new) {
-        managers::set(new, Some(live.clone()));
+    if equal_ignoring_managed_fields(old, new) {
+        managers::set_managed_fields(new, Some(live.clone()));
     }
 }
 
-fn equal_but_managed_fields(a: &Value, b: &Value) -> bool {
+fn equal_ignoring_managed_fields(a: &Value, b: &Value) -> bool {
     let (Some(a), Some(b)) = (a.as_object(), b.as_object()) else {
         return false;
     };
@@ -356,7 +368,7 @@ pub fn apply(
     let cursor = SchemaCursor::root(schema);
     config::check(cursor, config, ctx)?;
     let mut live = live.cloned().unwrap_or_else(|| empty_object(cursor));
-    let mut owners = managers::decode(managers::take(&mut live)).unwrap_or_default();
+    let mut owners = managers::decode(managers::take_managed_fields(&mut live)).unwrap_or_default();
     if owners.is_empty() {
         // Existing fields without an owner get one, so that changes of them are conflicts.
         let comparison = differences(cursor, &empty_object(cursor), &live, ctx);
@@ -369,24 +381,24 @@ pub fn apply(
         owners.push(first_owner.as_manager(Operation::Update, fields));
         owners.retain(|o| !o.fields.is_empty());
     }
-    let mut object = match apply_as(cursor, &live, config, &owners, ctx, force) {
+    let mut object = match merge_and_prune(cursor, &live, config, &owners, ctx, force) {
         Err(ApplyError::Conflicts(conflicts)) if ctx.manager == KUBECTL => {
-            let remaining = not_last_applied(cursor, &live, conflicts);
+            let remaining = conflicts_not_in_last_applied(cursor, &live, conflicts);
             if !remaining.is_empty() {
                 return Err(ApplyError::Conflicts(remaining));
             }
-            apply_as(cursor, &live, config, &owners, ctx, true)
+            merge_and_prune(cursor, &live, config, &owners, ctx, true)
         }
         result => result,
     }?;
     if ctx.manager == KUBECTL {
-        keep_last_applied(&mut object, config);
+        update_last_applied_annotation(&mut object, config);
     }
     Ok(object)
 }
 
 /// Merges and prunes as [`apply`] describes. With `force`, fields of other managers are taken over instead of causing conflicts.
-fn apply_as(
+fn merge_and_prune(
     cursor: SchemaCursor<'_>,
     live: &Value,
     config: &Value,
@@ -395,12 +407,16 @@ fn apply_as(
     force: bool,
 ) -> Result<Value, ApplyError> {
     let mut fields = applied_fields(Some(cursor), config);
-    if let Some(ignored) = ctx.ignored {
-        fields.subtract_trees(ignored);
+    if let Some(ignored) = ctx.ignored_fields {
+        fields.subtract_subtrees(ignored);
     }
     let mut applier = ctx.as_manager(Operation::Apply, fields);
-    let previous = owners.iter().find(|o| o.is(&applier));
-    let mut others: Vec<Manager> = owners.iter().filter(|o| !o.is(&applier)).cloned().collect();
+    let previous = owners.iter().find(|o| o.has_same_identity(&applier));
+    let mut others: Vec<Manager> = owners
+        .iter()
+        .filter(|o| !o.has_same_identity(&applier))
+        .cloned()
+        .collect();
 
     let merged = merge(Some(cursor), Some(live), config);
     let mut object = match previous {
@@ -409,9 +425,9 @@ fn apply_as(
         Some(previous) => prune(cursor, merged, &previous.fields, &applier, &others),
         None => merged,
     };
-    strip(&mut applier.fields);
+    strip_unownable_fields(&mut applier.fields);
 
-    let written = ctx.own_changes(differences(cursor, live, &object, ctx));
+    let written = ctx.changes_in_write_version(differences(cursor, live, &object, ctx));
     if !force {
         let conflicts: Vec<Conflict> = others
             .iter()
@@ -442,7 +458,7 @@ fn conflicts_with(owner: &Manager, changed: &FieldSet) -> Vec<Conflict> {
     fields
         .into_iter()
         .map(|field| Conflict {
-            manager: owner.described(),
+            manager: owner.conflict_name(),
             field,
         })
         .collect()
@@ -472,16 +488,20 @@ fn prune(
     // Removing an item removes all of its fields. Owned fields are restored first, then the fields
     // that the applier never owned.
     let mut removed = merged_fields.clone();
-    removed.subtract(&fields_of(&remove(cursor, &merged, &previously_applied)));
+    removed.subtract(&fields_of(&without_fields(
+        cursor,
+        &merged,
+        &previously_applied,
+    )));
     removed.subtract(&owned);
-    let pruned = remove(cursor, &merged, &removed);
+    let pruned = without_fields(cursor, &merged, &removed);
     let mut removed = merged_fields;
     removed.subtract(&fields_of(&pruned));
-    remove(cursor, &merged, &removed.intersection(&previously_applied))
+    without_fields(cursor, &merged, &removed.intersection(&previously_applied))
 }
 
 /// The conflicts on fields that client-side `kubectl apply` did not write.
-fn not_last_applied(
+fn conflicts_not_in_last_applied(
     cursor: SchemaCursor<'_>,
     live: &Value,
     conflicts: Vec<Conflict>,
@@ -506,7 +526,7 @@ fn not_last_applied(
 }
 
 /// Updates the annotation of client-side `kubectl apply`, if it exists.
-fn keep_last_applied(object: &mut Value, config: &Value) {
+fn update_last_applied_annotation(object: &mut Value, config: &Value) {
     let annotation = object
         .pointer_mut("/metadata/annotations")
         .and_then(|a| a.get_mut(LAST_APPLIED));

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use kontiki_api::Resource;
 use serde_json::{Value, json};
 
-mod foreign;
+mod aggregated;
 mod gnostic;
 mod operations;
 mod parameters;
@@ -20,7 +20,7 @@ mod schemas;
 mod v2;
 mod v3;
 
-pub use foreign::AggregatedApiDocument;
+pub use aggregated::AggregatedApiDocument;
 
 /// The group, version and kind of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ pub struct ServedApi<'a> {
     /// The resources that are served.
     pub resources: &'a [&'a Resource],
     /// The OpenAPI v3 definitions of custom resources, by name.
-    pub custom: &'a BTreeMap<String, Value>,
+    pub custom_definitions: &'a BTreeMap<String, Value>,
     /// Whether a deletion returns the object, and not a `Status`.
     pub returns_deleted_object: fn(&Resource) -> bool,
     /// The version of the server, as in `v1.36.2`.
@@ -69,13 +69,13 @@ impl ServedApi<'_> {
 
     /// The OpenAPI v2 document, as JSON. It includes aggregated APIs; if a definition exists in
     /// both, this server's wins.
-    pub fn v2(&self, others: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
-        v2::json(self, others)
+    pub fn v2_json(&self, aggregated: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
+        v2::json(self, aggregated)
     }
 
     /// The OpenAPI v2 document, as `application/com.github.proto-openapi.spec.v2.v1.0+protobuf`.
-    pub fn v2_protobuf(&self, others: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
-        v2::protobuf(self, others)
+    pub fn v2_protobuf(&self, aggregated: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
+        v2::protobuf(self, aggregated)
     }
 
     /// The names of the OpenAPI v3 documents, as in `api/v1` and `apis/apps/v1`, for the index.
@@ -102,7 +102,7 @@ impl ServedApi<'_> {
     }
 
     /// The OpenAPI v3 document with this name, if it exists.
-    pub fn v3(&self, name: &str) -> Option<Vec<u8>> {
+    pub fn v3_json(&self, name: &str) -> Option<Vec<u8>> {
         let operations = match name.split('/').collect::<Vec<_>>()[..] {
             ["api", version] => operations::group_version_paths(self, "", version),
             ["apis", group, version] => operations::group_version_paths(self, group, version),
@@ -122,7 +122,7 @@ fn info(api: &ServedApi<'_>) -> Value {
 }
 
 /// The security scheme.
-fn bearer_token() -> Value {
+fn bearer_token_scheme() -> Value {
     json!({
         "type": "apiKey", "name": "authorization", "in": "header", "description": "Bearer Token authentication",
     })

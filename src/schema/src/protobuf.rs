@@ -16,8 +16,8 @@ mod write;
 
 use serde_json::{Map, Value};
 
-use crate::budget::{Budget, Exceeded};
-use table::{Kind, Message};
+use crate::budget::{Budget, LimitExceeded};
+use table::{FieldType, Message};
 use wire::{Reader, put_bytes};
 
 /// The media type.
@@ -59,7 +59,7 @@ pub enum ProtobufError {
     TooLong(&'static str),
     /// The object exceeds the limits of depth or memory.
     #[error("proto: {0}")]
-    Exceeded(#[from] Exceeded),
+    Exceeded(#[from] LimitExceeded),
     /// The encoding or content type is not supported.
     #[error("unexpected content type {0} of the embedded object")]
     ContentType(String),
@@ -83,7 +83,7 @@ pub fn is_protobuf(body: &[u8]) -> bool {
 
 /// Encodes an object of this version and kind with its envelope.
 pub fn encode(api_version: &str, kind: &str, object: &Value) -> Result<Vec<u8>, ProtobufError> {
-    let message = message(api_version, kind)?;
+    let message = message_of_kind(api_version, kind)?;
     let mut raw = Vec::with_capacity(1024);
     let fields = object.as_object().ok_or(ProtobufError::WrongType {
         field: kind.to_owned(),
@@ -100,7 +100,7 @@ pub fn encode_list(
     metadata: Value,
     items: impl Iterator<Item = Value>,
 ) -> Result<Vec<u8>, ProtobufError> {
-    let message = message(api_version, kind)?;
+    let message = message_of_kind(api_version, kind)?;
     let mut raw = Vec::new();
     let fields = Map::from_iter([("metadata".to_owned(), metadata)]);
     write::message(message, &fields, &mut raw, 0)?;
@@ -132,10 +132,10 @@ fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
 
 /// Decodes a body.
 pub fn decode(body: &[u8]) -> Result<Decoded, ProtobufError> {
-    decode_within(body, &mut Budget::default())
+    decode_with_budget(body, &mut Budget::default())
 }
 
-fn decode_within(body: &[u8], budget: &mut Budget) -> Result<Decoded, ProtobufError> {
+fn decode_with_budget(body: &[u8], budget: &mut Budget) -> Result<Decoded, ProtobufError> {
     if body.len() > BODY_BYTES_MAX {
         return Err(ProtobufError::TooLong("a body"));
     }
@@ -144,11 +144,11 @@ fn decode_within(body: &[u8], budget: &mut Budget) -> Result<Decoded, ProtobufEr
         (String::new(), String::new(), &[][..], String::new());
     // The field numbers are explained in the function `envelope`.
     let mut reader = Reader::new(envelope);
-    while let Some(field) = reader.field()? {
+    while let Some(field) = reader.next_field()? {
         match field.number {
             1 => {
                 let mut reader = Reader::new(field.bytes()?);
-                while let Some(field) = reader.field()? {
+                while let Some(field) = reader.next_field()? {
                     match field.number {
                         1 => api_version = field.string()?,
                         2 => kind = field.string()?,
@@ -166,7 +166,12 @@ fn decode_within(body: &[u8], budget: &mut Budget) -> Result<Decoded, ProtobufEr
     }
     let mut fields = Map::new();
     budget.enter(0)?;
-    read::message(message(&api_version, &kind)?, raw, &mut fields, budget)?;
+    read::message(
+        message_of_kind(&api_version, &kind)?,
+        raw,
+        &mut fields,
+        budget,
+    )?;
     budget.leave(0);
     fields.insert("apiVersion".into(), api_version.clone().into());
     fields.insert("kind".into(), kind.clone().into());
@@ -178,11 +183,11 @@ fn decode_within(body: &[u8], budget: &mut Budget) -> Result<Decoded, ProtobufEr
 }
 
 /// The message of a kind. The kinds of `meta.k8s.io`, such as `DeleteOptions`, are found under every group.
-fn message(api_version: &str, kind: &str) -> Result<&'static Message, ProtobufError> {
+fn message_of_kind(api_version: &str, kind: &str) -> Result<&'static Message, ProtobufError> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let name = crate::definition_name(group, version, kind);
-    let shared = || table::message(&format!("io.k8s.apimachinery.pkg.apis.meta.v1.{kind}"));
-    table::message(&name)
+    let shared = || table::message_by_name(&format!("io.k8s.apimachinery.pkg.apis.meta.v1.{kind}"));
+    table::message_by_name(&name)
         .or_else(shared)
         .ok_or_else(|| ProtobufError::NoSuchMessage {
             api_version: api_version.to_owned(),
@@ -229,12 +234,12 @@ pub fn read_watch_frame(stream: &[u8]) -> Result<Option<WatchFrame<'_>>, Protobu
     };
     let (mut event_type, mut object) = (String::new(), &[][..]);
     let mut reader = Reader::new(event);
-    while let Some(field) = reader.field()? {
+    while let Some(field) = reader.next_field()? {
         match field.number {
             1 => event_type = field.string()?,
             2 => {
                 let mut reader = Reader::new(field.bytes()?);
-                while let Some(field) = reader.field()? {
+                while let Some(field) = reader.next_field()? {
                     if field.number == 1 {
                         object = field.bytes()?;
                     }

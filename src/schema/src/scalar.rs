@@ -12,32 +12,32 @@ const WITH_TRAILING_BITS: GeneralPurpose = GeneralPurpose::new(
     PAD.with_decode_allow_trailing_bits(true),
 );
 /// Go's layouts of the two kinds of times, which error messages quote.
-const SECONDS: &str = "2006-01-02T15:04:05Z07:00";
-const MICROS: &str = "2006-01-02T15:04:05.000000Z07:00";
+const TIME_LAYOUT: &str = "2006-01-02T15:04:05Z07:00";
+const MICRO_TIME_LAYOUT: &str = "2006-01-02T15:04:05.000000Z07:00";
 
 /// The message of upstream for malformed quantities.
 pub(crate) const BAD_QUANTITY: &str =
     "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
 
 /// Normalizes a `metav1.Time`.
-pub(crate) fn time(text: &mut String) -> Result<(), String> {
+pub(crate) fn normalize_time(text: &mut String) -> Result<(), String> {
     if !is_canonical(text.as_bytes()) {
-        let t = parse_time(text, SECONDS)?;
+        let t = parse_time(text, TIME_LAYOUT)?;
         *text = t.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     }
     Ok(())
 }
 
 /// Normalizes a `metav1.MicroTime`, which needs six fractional digits.
-pub(crate) fn micro_time(text: &mut String) -> Result<(), String> {
-    let t = parse_time(text, MICROS)?;
+pub(crate) fn normalize_micro_time(text: &mut String) -> Result<(), String> {
+    let t = parse_time(text, MICRO_TIME_LAYOUT)?;
     let fraction = text.get(19..).unwrap_or("");
     let digits = fraction
         .strip_prefix('.')
         .map_or(0, |f| f.bytes().take_while(u8::is_ascii_digit).count());
     if digits != 6 {
         return Err(format!(
-            "parsing time {text:?} as {MICROS:?}: cannot parse {fraction:?} as \".000000\""
+            "parsing time {text:?} as {MICRO_TIME_LAYOUT:?}: cannot parse {fraction:?} as \".000000\""
         ));
     }
     *text = t.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string();
@@ -77,7 +77,7 @@ fn parse_time(text: &str, layout: &str) -> Result<Timestamp, String> {
         None
     };
     parsed.ok_or_else(|| {
-        let rest = unparsed(text);
+        let rest = first_mismatch(text);
         format!(
             "parsing time {text:?} as {layout:?}: cannot parse {:?} as {:?}",
             rest.0, rest.1
@@ -86,7 +86,7 @@ fn parse_time(text: &str, layout: &str) -> Result<Timestamp, String> {
 }
 
 /// The unparsed rest of a time, and the element of the layout that does not match it.
-fn unparsed(text: &str) -> (&str, &'static str) {
+fn first_mismatch(text: &str) -> (&str, &'static str) {
     const ELEMENTS: [(&str, usize); 11] = [
         ("2006", 4),
         ("-", 1),
@@ -119,7 +119,7 @@ fn unparsed(text: &str) -> (&str, &'static str) {
 }
 
 /// Normalizes a quantity, which can be text or a number.
-pub(crate) fn quantity(value: &mut Value) -> Result<(), String> {
+pub(crate) fn normalize_quantity(value: &mut Value) -> Result<(), String> {
     let parsed = match &*value {
         Value::String(s) => s.parse::<Quantity>(),
         other => other.to_string().parse::<Quantity>(),
@@ -132,7 +132,7 @@ pub(crate) fn quantity(value: &mut Value) -> Result<(), String> {
 }
 
 /// Normalizes base64 text: padded, without line breaks and unused bits.
-pub(crate) fn bytes(text: &mut String) -> Result<(), String> {
+pub(crate) fn normalize_base64(text: &mut String) -> Result<(), String> {
     if text.contains(['\n', '\r']) {
         text.retain(|c| c != '\n' && c != '\r');
     }
@@ -170,17 +170,17 @@ mod tests {
             ("2024-02-29T23:59:59-01:30", "2024-03-01T01:29:59Z"),
         ] {
             let mut s = given.to_owned();
-            time(&mut s).unwrap();
+            normalize_time(&mut s).unwrap();
             assert_eq!(s, canonical);
         }
         let mut s = "2024-01-02T03:04:05.123456+01:00".to_owned();
-        micro_time(&mut s).unwrap();
+        normalize_micro_time(&mut s).unwrap();
         assert_eq!(s, "2024-01-02T02:04:05.123456Z");
     }
 
     #[test]
     fn errors_of_times_name_the_position() {
-        let e = |s: &str| time(&mut s.to_owned()).unwrap_err();
+        let e = |s: &str| normalize_time(&mut s.to_owned()).unwrap_err();
         assert_eq!(
             e("x"),
             r#"parsing time "x" as "2006-01-02T15:04:05Z07:00": cannot parse "x" as "2006""#
@@ -190,7 +190,7 @@ mod tests {
             r#"parsing time "2024-01-02 03:04:05Z" as "2006-01-02T15:04:05Z07:00": cannot parse " 03:04:05Z" as "T""#
         );
         assert!(e("2023-02-29T00:00:00Z").starts_with("parsing time"));
-        let micro = micro_time(&mut "2024-01-02T03:04:05Z".to_owned()).unwrap_err();
+        let micro = normalize_micro_time(&mut "2024-01-02T03:04:05Z".to_owned()).unwrap_err();
         assert!(
             micro.ends_with(r#"cannot parse "Z" as ".000000""#),
             "{micro}"
@@ -206,23 +206,26 @@ mod tests {
             (Value::from("1024Mi"), "1Gi"),
         ] {
             let mut v = given;
-            quantity(&mut v).unwrap();
+            normalize_quantity(&mut v).unwrap();
             assert_eq!(v, canonical);
         }
-        assert_eq!(quantity(&mut Value::from("x")).unwrap_err(), BAD_QUANTITY);
+        assert_eq!(
+            normalize_quantity(&mut Value::from("x")).unwrap_err(),
+            BAD_QUANTITY
+        );
     }
 
     #[test]
     fn base64_is_validated() {
         let mut s = "aGVs\nbG8=".to_owned();
-        bytes(&mut s).unwrap();
+        normalize_base64(&mut s).unwrap();
         assert_eq!(s, "aGVsbG8=");
         assert_eq!(
-            bytes(&mut "a%==".to_owned()).unwrap_err(),
+            normalize_base64(&mut "a%==".to_owned()).unwrap_err(),
             "illegal base64 data at input byte 1"
         );
         assert_eq!(
-            bytes(&mut "aGVsbG8".to_owned()).unwrap_err(),
+            normalize_base64(&mut "aGVsbG8".to_owned()).unwrap_err(),
             "illegal base64 data at input byte 4"
         );
     }
@@ -230,7 +233,7 @@ mod tests {
     #[test]
     fn unused_bits_of_base64_are_cleared() {
         let mut text = "YWJ=".to_owned();
-        assert_eq!(bytes(&mut text), Ok(()));
+        assert_eq!(normalize_base64(&mut text), Ok(()));
         assert_eq!(text, "YWI=");
     }
 }

@@ -48,7 +48,7 @@ pub enum Type {
     /// Any JSON, null included (`apiextensions.v1.JSON`).
     Json,
     /// A JSON schema, a list of them or of strings, or a boolean (`JSONSchemaPropsOr…`).
-    PropsOr,
+    JsonSchemaUnion,
 }
 
 /// `x-kubernetes-list-type`.
@@ -93,10 +93,10 @@ pub struct PatchStrategy {
 pub enum Omit {
     /// Omitted if null: a pointer, or any property of a custom resource.
     #[default]
-    Null,
+    IfNull,
     /// Omitted if it is the zero value of its type (`omitempty`).
-    Zero,
-    /// Never omitted; [`Property::empty`] is its empty value.
+    IfZero,
+    /// Never omitted; [`Property::empty_value`] is its empty value.
     Never,
 }
 
@@ -173,11 +173,11 @@ pub struct Schema {
     /// The properties of a struct, sorted by name.
     pub properties: Vec<Property>,
     /// Indices of the properties that are never omitted.
-    pub never_omitted: Vec<u16>,
+    pub never_omitted_indices: Vec<u16>,
     /// Indices of the properties whose default has to be set.
-    pub defaulted: Vec<u16>,
+    pub defaulted_indices: Vec<u16>,
     /// The schema of the values of a map, of additional properties of a struct, or of the object of a `PropsOr`.
-    pub additional: Option<SchemaRef>,
+    pub additional_properties: Option<SchemaRef>,
     /// The schema of list items.
     pub items: Option<SchemaRef>,
     /// How a list is merged.
@@ -207,8 +207,8 @@ impl Schema {
             all.map(|(i, _)| i).collect()
         };
         Schema {
-            never_omitted: indices_where(|p| p.omit == Omit::Never),
-            defaulted: indices_where(Property::sets_default),
+            never_omitted_indices: indices_where(|p| p.omit == Omit::Never),
+            defaulted_indices: indices_where(Property::sets_default),
             properties,
             ..self
         }
@@ -227,7 +227,7 @@ impl Schema {
     pub fn field(&self, name: &str) -> Option<&Schema> {
         match self.property(name) {
             Some(p) => Some(&p.schema),
-            None => self.additional.as_deref(),
+            None => self.additional_properties.as_deref(),
         }
     }
 }
@@ -240,15 +240,15 @@ pub struct Property {
     /// Its schema.
     pub schema: SchemaRef,
     /// The index among the required properties, if it is required.
-    pub required: Option<u16>,
+    pub required_index: Option<u16>,
     /// How Go encodes the property when it is empty.
     pub omit: Omit,
     /// The empty value, if it is never omitted.
-    pub empty: Option<Value>,
+    pub empty_value: Option<Value>,
     /// Its default.
     pub default: Option<Value>,
     /// The enum values (of the items of a list, of the values of a map).
-    pub values: Vec<Text>,
+    pub enum_values: Vec<Text>,
     /// Overrides the map type of its schema.
     pub map_type: MapType,
     /// The strategy of strategic merge patches.
@@ -265,7 +265,7 @@ impl Property {
     fn sets_default(&self) -> bool {
         self.default
             .as_ref()
-            .is_some_and(|d| self.omit == Omit::Null || !is_zero(d))
+            .is_some_and(|d| self.omit == Omit::IfNull || !is_zero(d))
     }
 
     /// The map type of the property, or else the map type of its schema.

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use granit_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
 use serde_json::{Map, Number, Value};
 
-use crate::budget::{Budget, DEPTH_MAX, Exceeded};
+use crate::budget::{Budget, DEPTH_MAX, LimitExceeded};
 use crate::json::{self, SyntaxError};
 
 /// The maximum number of duplicate keys that are reported.
@@ -35,7 +35,7 @@ pub enum YamlError {
     Unsupported(&'static str),
     /// The document exceeds the limits of depth or memory.
     #[error(transparent)]
-    Exceeded(#[from] Exceeded),
+    Exceeded(#[from] LimitExceeded),
 }
 
 impl From<ScanError> for YamlError {
@@ -82,10 +82,10 @@ pub fn parse_strict(body: &[u8]) -> Result<(Value, Vec<String>), YamlError> {
         anchors: HashMap::new(),
         budget: Budget::default(),
         line: 0,
-        repeated: Vec::new(),
+        duplicate_key_messages: Vec::new(),
     };
     let value = loader.document()?;
-    Ok((value, loader.repeated))
+    Ok((value, loader.duplicate_key_messages))
 }
 
 struct Loader<'a> {
@@ -95,11 +95,11 @@ struct Loader<'a> {
     /// The line of the last event, from 1.
     line: usize,
     /// The messages about duplicate keys.
-    repeated: Vec<String>,
+    duplicate_key_messages: Vec<String>,
 }
 
 impl<'a> Loader<'a> {
-    fn event(&mut self) -> Result<Event<'a>, YamlError> {
+    fn next_event(&mut self) -> Result<Event<'a>, YamlError> {
         let next = self.events.next();
         Ok(next.transpose()?.map_or(Event::StreamEnd, |(event, span)| {
             self.line = span.start.line();
@@ -111,14 +111,14 @@ impl<'a> Loader<'a> {
     fn document(&mut self) -> Result<Value, YamlError> {
         let mut document = None;
         loop {
-            match self.event()? {
+            match self.next_event()? {
                 Event::StreamEnd => return Ok(document.unwrap_or_default()),
                 Event::StreamStart | Event::DocumentEnd => {}
                 Event::DocumentStart(..) if document.is_some() => {
                     return Err(YamlError::Unsupported("there is more than one document"));
                 }
                 Event::DocumentStart(..) => {
-                    let first = self.event()?;
+                    let first = self.next_event()?;
                     document = Some(self.value(first, 0)?);
                 }
                 _ => return Err(YamlError::Unsupported("a document was expected")),
@@ -128,7 +128,7 @@ impl<'a> Loader<'a> {
 
     /// The value that begins with this event, under a name of this length.
     fn value(&mut self, first: Event<'a>, name_bytes: usize) -> Result<Value, YamlError> {
-        self.budget.value()?;
+        self.budget.charge_value()?;
         let (anchor, value) = match first {
             Event::Scalar(text, style, anchor, tag) => {
                 (anchor, scalar(text.into_owned(), style, tag.as_deref()))
@@ -137,7 +137,7 @@ impl<'a> Loader<'a> {
                 self.budget.enter(name_bytes)?;
                 let mut items = Vec::new();
                 loop {
-                    match self.event()? {
+                    match self.next_event()? {
                         Event::SequenceEnd => break,
                         first => items.push(self.value(first, 0)?),
                     }
@@ -155,13 +155,13 @@ impl<'a> Loader<'a> {
                 let Some(value) = self.anchors.get(&anchor) else {
                     return Err(YamlError::Unsupported("an anchor contains itself"));
                 };
-                self.budget.copy(name_bytes, value)?;
+                self.budget.charge_copy(name_bytes, value)?;
                 return Ok(value.clone());
             }
             _ => return Err(YamlError::Unsupported("a value was expected")),
         };
         if anchor != 0 {
-            self.budget.copy(name_bytes, &value)?;
+            self.budget.charge_copy(name_bytes, &value)?;
             self.anchors.insert(anchor, value.clone());
         }
         Ok(value)
@@ -172,10 +172,10 @@ impl<'a> Loader<'a> {
         let mut map = Map::new();
         let mut merged = Vec::new();
         loop {
-            let key = match self.event()? {
+            let key = match self.next_event()? {
                 Event::MappingEnd => break,
                 Event::Scalar(text, ScalarStyle::Plain, _, _) if text == MERGE_KEY => {
-                    let first = self.event()?;
+                    let first = self.next_event()?;
                     merged.push(self.value(first, 0)?);
                     continue;
                 }
@@ -186,14 +186,14 @@ impl<'a> Loader<'a> {
                 },
             };
             if map.is_empty() {
-                self.budget.object()?;
+                self.budget.charge_object()?;
             }
-            if map.contains_key(&key) && self.repeated.len() < DUPLICATES_MAX {
+            if map.contains_key(&key) && self.duplicate_key_messages.len() < DUPLICATES_MAX {
                 let line = self.line;
                 let report = format!("line {line}: key {key:?} already set in map");
-                self.repeated.push(report);
+                self.duplicate_key_messages.push(report);
             }
-            let first = self.event()?;
+            let first = self.next_event()?;
             let value = self.value(first, key.len())?;
             map.insert(key, value);
         }

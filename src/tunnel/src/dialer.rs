@@ -7,7 +7,7 @@ use http_body_util::{BodyExt, Collected, Empty, Limited};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{
@@ -35,7 +35,7 @@ pub enum DialError {
     Closed(#[source] hyper::Error),
     /// The host is not valid.
     #[error("{0} is no address")]
-    Address(String),
+    InvalidAddress(String),
 }
 
 impl Dialer {
@@ -62,7 +62,7 @@ impl Dialer {
             .map_err(DialError::Closed)?;
         let run = async move {
             if let Err(e) = driver.await {
-                tracing::debug!(error = chain(&e), "a tunnel failed");
+                tracing::debug!(error = error_chain(&e), "a tunnel failed");
             }
         };
         Ok((Dialer(sender), run))
@@ -86,7 +86,7 @@ impl Dialer {
         };
         let uri: Uri = authority
             .parse()
-            .map_err(|_| DialError::Address(authority))?;
+            .map_err(|_| DialError::InvalidAddress(authority))?;
         let mut request = Request::new(Empty::new());
         *request.method_mut() = Method::CONNECT;
         *request.uri_mut() = uri;

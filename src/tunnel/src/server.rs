@@ -14,7 +14,7 @@ use hyper::rt::Executor;
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
@@ -23,7 +23,7 @@ use crate::{
     TaskExecutor,
 };
 
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The buffers of a connection. Logs flow to the master, and each read costs a system call and a wake-up of the tunnel's task.
 const BUFFER_TO_NODE_BYTES: usize = 8 << 10;
 const BUFFER_TO_MASTER_BYTES: usize = 64 << 10;
@@ -44,10 +44,10 @@ where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let tasks = TaskExecutor(tasks.clone());
-    let streams = tasks.clone();
+    let stream_executor = tasks.clone();
     let service = service_fn(move |request| {
-        let (filter, streams) = (filter.clone(), streams.clone());
-        async move { Ok::<_, Infallible>(connect(request, &filter, &streams).await) }
+        let (filter, stream_executor) = (filter.clone(), stream_executor.clone());
+        async move { Ok::<_, Infallible>(connect(request, &filter, &stream_executor).await) }
     });
     Builder::new(tasks)
         .timer(TokioTimer::new())
@@ -69,7 +69,7 @@ fn respond(status: StatusCode, reason: String) -> Response<Full<Bytes>> {
 async fn connect(
     request: Request<Incoming>,
     filter: &AddressFilter,
-    streams: &TaskExecutor,
+    executor: &TaskExecutor,
 ) -> Response<Full<Bytes>> {
     let authority = request.uri().authority().map(ToString::to_string);
     let to: Option<SocketAddr> = authority.and_then(|a| a.parse().ok());
@@ -81,7 +81,7 @@ async fn connect(
         let reason = format!("{} does not belong to this node", to.ip());
         return respond(StatusCode::FORBIDDEN, reason);
     }
-    let connected = match tokio::time::timeout(CONNECT_TIME_MAX, TcpStream::connect(to)).await {
+    let connected = match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await {
         Ok(connected) => connected,
         Err(_) => return respond(StatusCode::GATEWAY_TIMEOUT, "i/o timeout".into()),
     };
@@ -93,7 +93,7 @@ async fn connect(
     if let Err(e) = backend.set_nodelay(true) {
         return respond(StatusCode::BAD_GATEWAY, e.to_string());
     }
-    streams.execute(async move {
+    executor.execute(async move {
         // The upgrade completes when the response has been sent.
         let Ok(stream) = hyper::upgrade::on(request).await else {
             return;
@@ -103,7 +103,7 @@ async fn connect(
         let copy =
             tokio::io::copy_bidirectional_with_sizes(&mut stream, &mut backend, to_node, to_master);
         if let Err(e) = copy.await {
-            tracing::debug!(%to, error = chain(&e), "a connection through a tunnel failed");
+            tracing::debug!(%to, error = error_chain(&e), "a connection through a tunnel failed");
         }
     });
     respond(StatusCode::OK, String::new())

@@ -18,12 +18,12 @@ const BLOCKING_BYTES: usize = 64 << 20;
 const CHUNK: [u8; 16 << 10] = [7; 16 << 10];
 
 /// The master's end of a tunnel to a node that allows only 127.0.0.1.
-async fn tunnel(tasks: &Tasks) -> Dialer {
+async fn start_tunnel(tasks: &Tasks) -> Dialer {
     let (master, node) = tokio::io::duplex(64 << 10);
-    let own = tasks.clone();
+    let node_tasks = tasks.clone();
     tasks.spawn_transient("node", async move {
         let filter = Arc::new(|ip| ip == IpAddr::from(Ipv4Addr::LOCALHOST));
-        let _ended = serve(node, filter, &own).await;
+        let _ended = serve(node, filter, &node_tasks).await;
     });
     let (dialer, run) = Dialer::start(master, tasks)
         .await
@@ -33,13 +33,13 @@ async fn tunnel(tasks: &Tasks) -> Dialer {
 }
 
 /// Starts an echo server and returns its port.
-async fn echo(tasks: &Tasks) -> u16 {
+async fn start_echo_server(tasks: &Tasks) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let port = listener.local_addr().expect("bound").port();
-    let own = tasks.clone();
+    let connection_tasks = tasks.clone();
     tasks.spawn_transient("echo", async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            own.spawn_transient("echo", async move {
+            connection_tasks.spawn_transient("echo", async move {
                 let (mut read, mut write) = stream.split();
                 let _ended = tokio::io::copy(&mut read, &mut write).await;
             });
@@ -51,7 +51,7 @@ async fn echo(tasks: &Tasks) -> u16 {
 #[tokio::test]
 async fn connections_are_independent() {
     let tasks = Tasks::default();
-    let (dialer, port) = (tunnel(&tasks).await, echo(&tasks).await);
+    let (dialer, port) = (start_tunnel(&tasks).await, start_echo_server(&tasks).await);
     // A connection that is not read blocks only itself.
     let mut idle = dialer.dial("127.0.0.1", port).await.expect("connects");
     let fill = async {
@@ -73,10 +73,10 @@ async fn connections_are_independent() {
                 .expect("sends");
             write.shutdown().await.expect("ends");
         };
-        let mut back = Vec::new();
-        let (_, read) = tokio::join!(send, read.read_to_end(&mut back));
+        let mut echoed = Vec::new();
+        let (_, read) = tokio::join!(send, read.read_to_end(&mut echoed));
         assert_eq!(read.expect("reads to the end"), MESSAGE_BYTES);
-        assert!(back.iter().all(|b| *b == n));
+        assert!(echoed.iter().all(|b| *b == n));
     };
     let all = futures::future::join_all((1..=4).map(round_trip));
     tokio::time::timeout(TIMEOUT, all).await.expect("in time");
@@ -85,7 +85,7 @@ async fn connections_are_independent() {
 #[tokio::test]
 async fn the_node_refuses_other_addresses() {
     let tasks = Tasks::default();
-    let dialer = tunnel(&tasks).await;
+    let dialer = start_tunnel(&tasks).await;
     let refused = async |host: &str, port| match dialer.dial(host, port).await {
         Err(DialError::Refused(why)) => why,
         other => panic!("{host}: {other:?}"),
@@ -106,18 +106,18 @@ async fn closed_tunnels_are_reported() {
     let tasks = Tasks::default();
     let (master, node) = tokio::io::duplex(64 << 10);
     let node_tasks = Tasks::default();
-    let own = node_tasks.clone();
+    let serve_tasks = node_tasks.clone();
     node_tasks.spawn_transient("node", async move {
-        let stop = own.token().clone();
+        let stop = serve_tasks.token().clone();
         tokio::select! {
             () = stop.cancelled() => {}
-            _ended = serve(node, Arc::new(|_| true), &own) => {}
+            _ended = serve(node, Arc::new(|_| true), &serve_tasks) => {}
         }
     });
     let (dialer, run) = Dialer::start(master, &tasks)
         .await
         .expect("the node answers");
-    let port = echo(&tasks).await;
+    let port = start_echo_server(&tasks).await;
     let run = tokio::spawn(run);
     dialer.dial("127.0.0.1", port).await.expect("connects");
     node_tasks.stop().await;
@@ -136,7 +136,7 @@ async fn closed_tunnels_are_reported() {
 async fn many_small_unread_messages_do_not_close_the_tunnel() {
     const LINES: usize = 15_000;
     let tasks = Tasks::default();
-    let dialer = tunnel(&tasks).await;
+    let dialer = start_tunnel(&tasks).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let port = listener.local_addr().expect("bound").port();
     let mut reader = dialer.dial("127.0.0.1", port).await.expect("connects");

@@ -14,8 +14,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio_util::sync::CancellationToken;
 
-use crate::cluster::{RunningMaster, SimulatedCluster, count};
-use crate::invariants::linearizable::{Operation, OperationKind, WriteAnswer};
+use crate::cluster::{RunningMaster, SimulatedCluster, increment};
+use crate::invariants::linearizable::{Operation, OperationKind, WriteResponse};
 use crate::scenario::{Scenario, Target};
 
 /// How long a client waits for an answer.
@@ -28,19 +28,19 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct ClientHistory {
     operations: Mutex<Vec<Operation>>,
     /// The newest revision that any response has contained.
-    newest: AtomicU64,
+    revision_max: AtomicU64,
     /// The number of written values.
-    values: AtomicU64,
+    value_count: AtomicU64,
 }
 
 impl ClientHistory {
     pub(crate) fn newest_revision(&self) -> u64 {
-        self.newest.load(Ordering::Relaxed)
+        self.revision_max.load(Ordering::Relaxed)
     }
 
     /// Returns a value that no other write uses.
     pub(crate) fn unique_value(&self) -> Bytes {
-        let number = self.values.fetch_add(1, Ordering::Relaxed);
+        let number = self.value_count.fetch_add(1, Ordering::Relaxed);
         Bytes::from(format!("value {number}"))
     }
 
@@ -54,11 +54,11 @@ impl ClientHistory {
         &self,
         description: String,
         revision_min: u64,
-        answered: Option<u64>,
+        response_revision: Option<u64>,
         kind: OperationKind,
     ) {
-        self.newest
-            .fetch_max(answered.unwrap_or(0), Ordering::Relaxed);
+        self.revision_max
+            .fetch_max(response_revision.unwrap_or(0), Ordering::Relaxed);
         self.operations.lock().push(Operation {
             description,
             revision_min,
@@ -73,7 +73,7 @@ pub(crate) struct Client {
     cluster: Arc<SimulatedCluster>,
     pub(crate) history: Arc<ClientHistory>,
     rng: SmallRng,
-    keys: usize,
+    key_count: usize,
     pause_max: Duration,
     /// The last known revision of each key, which is the precondition of the next write.
     revisions: Vec<Revision>,
@@ -92,7 +92,7 @@ impl Client {
             cluster,
             history,
             rng: SmallRng::seed_from_u64(seed.wrapping_mul(1000) + number as u64),
-            keys: scenario.keys,
+            key_count: scenario.keys,
             pause_max: scenario.pause_max,
             revisions: vec![Revision::ZERO; scenario.keys],
         }
@@ -108,10 +108,10 @@ impl Client {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             };
-            let key = self.rng.random_range(0..self.keys);
+            let key = self.rng.random_range(0..self.key_count);
             let served = match self.rng.random_range(0..10) {
-                0..=4 => self.swap(&master, key).await,
-                5 => self.put_two(&master, key).await,
+                0..=4 => self.compare_and_swap(&master, key).await,
+                5 => self.put_two_keys(&master, key).await,
                 6 => self.put_expiring(&master).await,
                 7 | 8 => self.read(&master, key).await,
                 _ => self.list(&master).await,
@@ -123,7 +123,7 @@ impl Client {
     }
 
     /// Writes or deletes a key by compare-and-swap on its last known revision.
-    async fn swap(&mut self, master: &RunningMaster, key: usize) -> bool {
+    async fn compare_and_swap(&mut self, master: &RunningMaster, key: usize) -> bool {
         let expected = self.revisions[key];
         let key = key_name(key);
         let condition = Precondition::ModRevision {
@@ -140,14 +140,14 @@ impl Client {
     }
 
     /// Writes two keys in a transaction, with a precondition on one of them.
-    async fn put_two(&mut self, master: &RunningMaster, key: usize) -> bool {
+    async fn put_two_keys(&mut self, master: &RunningMaster, key: usize) -> bool {
         let condition = Precondition::ModRevision {
             key: key_name(key),
             revision: self.revisions[key],
         };
         let ops = vec![
             self.put(key_name(key), None),
-            self.put(key_name(self.keys), None),
+            self.put(key_name(self.key_count), None),
         ];
         self.write(master, vec![condition], ops).await
     }
@@ -177,42 +177,42 @@ impl Client {
     ) -> bool {
         let txn = Txn { preconditions, ops };
         let revision_min = self.history.newest_revision();
-        let answer = match request(master, master.store.txn(txn.clone())).await {
-            Some(Ok(outcome)) => WriteAnswer::Outcome(outcome),
+        let answer = match await_response(master, master.store.txn(txn.clone())).await {
+            Some(Ok(outcome)) => WriteResponse::Outcome(outcome),
             Some(Err(error)) if error.write_certainty() == WriteCertainty::NotWritten => {
-                WriteAnswer::NotWritten
+                WriteResponse::NotWritten
             }
-            Some(Err(_)) | None => WriteAnswer::Unknown,
+            Some(Err(_)) | None => WriteResponse::Unknown,
         };
-        let answered = match &answer {
-            WriteAnswer::Outcome(
+        let response_revision = match &answer {
+            WriteResponse::Outcome(
                 TxnOutcome::Committed { revision }
                 | TxnOutcome::PreconditionFailed { revision, .. },
             ) => Some(revision.0),
-            WriteAnswer::NotWritten | WriteAnswer::Unknown => None,
+            WriteResponse::NotWritten | WriteResponse::Unknown => None,
         };
         self.update_revisions(&txn, &answer);
         match &answer {
-            WriteAnswer::Outcome(_) => count(&self.cluster.counts.writes),
-            WriteAnswer::Unknown => count(&self.cluster.counts.writes_unknown),
-            WriteAnswer::NotWritten => {}
+            WriteResponse::Outcome(_) => increment(&self.cluster.counts.writes),
+            WriteResponse::Unknown => increment(&self.cluster.counts.writes_unknown),
+            WriteResponse::NotWritten => {}
         }
         self.cluster
-            .trace(&self.name, &("writes", master.name(), answered));
+            .trace(&self.name, &("writes", master.name(), response_revision));
         self.record(
             master,
             revision_min,
-            answered,
+            response_revision,
             OperationKind::Write { txn, answer },
         );
-        answered.is_some()
+        response_revision.is_some()
     }
 
-    fn update_revisions(&mut self, txn: &Txn, answer: &WriteAnswer) {
-        let WriteAnswer::Outcome(outcome) = answer else {
+    fn update_revisions(&mut self, txn: &Txn, answer: &WriteResponse) {
+        let WriteResponse::Outcome(outcome) = answer else {
             return;
         };
-        for key in 0..self.keys {
+        for key in 0..self.key_count {
             let name = key_name(key);
             match outcome {
                 TxnOutcome::Committed { revision } => {
@@ -235,7 +235,7 @@ impl Client {
     pub(crate) async fn read(&mut self, master: &RunningMaster, key: usize) -> bool {
         let revision_min = self.history.newest_revision();
         let name = key_name(key);
-        let Some(Ok(revision)) = request(master, master.store.read_index()).await else {
+        let Some(Ok(revision)) = await_response(master, master.store.read_index()).await else {
             return false;
         };
         let current = match master.store.get(&name, Some(revision)) {
@@ -243,7 +243,7 @@ impl Client {
             // The revision was compacted after the read began.
             Err(StoreError::Compacted { .. }) => return true,
             Err(error) => {
-                self.cluster.checks.fail(format!(
+                self.cluster.invariants.fail(format!(
                     "{} cannot read its applied state: {error}",
                     master.name()
                 ));
@@ -251,7 +251,7 @@ impl Client {
             }
         };
         self.revisions[key] = mod_revision(current.as_ref());
-        count(&self.cluster.counts.reads);
+        increment(&self.cluster.counts.reads);
         self.cluster
             .trace(&self.name, &("reads", master.name(), revision));
         let kind = OperationKind::Read {
@@ -265,20 +265,20 @@ impl Client {
 
     pub(crate) async fn list(&mut self, master: &RunningMaster) -> bool {
         let revision_min = self.history.newest_revision();
-        let Some(Ok(revision)) = request(master, master.store.read_index()).await else {
+        let Some(Ok(revision)) = await_response(master, master.store.read_index()).await else {
             return false;
         };
         let page = match master.store.range(Range::all(), None, 0) {
             Ok(page) if page.revision >= revision => page,
             other => {
-                self.cluster.checks.fail(format!(
+                self.cluster.invariants.fail(format!(
                     "{} has applied {revision}, but lists {other:?}",
                     master.name()
                 ));
                 return false;
             }
         };
-        count(&self.cluster.counts.reads);
+        increment(&self.cluster.counts.reads);
         let revision = page.revision.0;
         self.cluster
             .trace(&self.name, &("lists", master.name(), revision));
@@ -294,7 +294,7 @@ impl Client {
         &self,
         master: &RunningMaster,
         revision_min: u64,
-        answered: Option<u64>,
+        response_revision: Option<u64>,
         kind: OperationKind,
     ) {
         let description = format!(
@@ -303,18 +303,19 @@ impl Client {
             master.name(),
             self.cluster.simulation.elapsed()
         );
-        self.history.add(description, revision_min, answered, kind);
+        self.history
+            .add(description, revision_min, response_revision, kind);
     }
 }
 
 /// Waits for an answer until a timeout, or until the machine stops.
-pub(crate) async fn request<T>(
+pub(crate) async fn await_response<T>(
     master: &RunningMaster,
     request: impl Future<Output = T>,
 ) -> Option<T> {
     let answered = master
         .stopped
-        .run_until_cancelled(master.machine.visit(request));
+        .run_until_cancelled(master.machine.run_unabortable(request));
     tokio::time::timeout(REQUEST_TIMEOUT, answered)
         .await
         .ok()

@@ -10,7 +10,7 @@ use kontiki_raft::{Bootstrap, Member, OpenError, RaftStore, Store, StoreConfig};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::invariants::Checks;
+use crate::invariants::InvariantChecker;
 use crate::scenario::{MASTERS_MAX, Target};
 use crate::trace::Trace;
 
@@ -19,17 +19,17 @@ const CLUSTER: &str = "simulation";
 /// The time between two attempts to start a master.
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
 /// How long a graceful shutdown may take.
-const SHUTDOWN_MAX: Duration = Duration::from_secs(15);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The state of a run.
 pub(crate) struct SimulatedCluster {
     pub(crate) simulation: Arc<Simulation>,
     pub(crate) recorder: Arc<Trace>,
-    pub(crate) checks: Arc<Checks>,
+    pub(crate) invariants: Arc<InvariantChecker>,
     pub(crate) counts: Counts,
     masters: Mutex<Vec<Arc<SimulatedMaster>>>,
     /// Whether a member is being removed. Only one is removed at a time.
-    changing: AtomicBool,
+    is_changing_membership: AtomicBool,
 }
 
 /// Counts of events, which show whether a run has tested anything.
@@ -48,7 +48,7 @@ pub(crate) struct Counts {
     pub(crate) restarted_watches: AtomicU64,
 }
 
-pub(crate) fn count(counter: &AtomicU64) {
+pub(crate) fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
@@ -67,7 +67,7 @@ struct MasterState {
     stopped: CancellationToken,
     started: bool,
     /// Whether the master was removed from the cluster. It is never started again.
-    retired: bool,
+    is_removed: bool,
 }
 
 /// An open store and its machine.
@@ -107,14 +107,14 @@ impl SimulatedMaster {
         self.state.lock().started
     }
 
-    pub(crate) fn is_retired(&self) -> bool {
-        self.state.lock().retired
+    pub(crate) fn is_removed(&self) -> bool {
+        self.state.lock().is_removed
     }
 
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_leader(&self) -> bool {
         let state = self.state.lock();
         let store = state.store.as_ref();
-        store.is_some_and(|store| store.leadership().borrow().leads)
+        store.is_some_and(|store| store.leadership().borrow().is_leader)
     }
 }
 
@@ -122,15 +122,15 @@ impl SimulatedCluster {
     pub(crate) fn new(
         simulation: Arc<Simulation>,
         recorder: Arc<Trace>,
-        checks: Arc<Checks>,
+        checks: Arc<InvariantChecker>,
     ) -> Arc<SimulatedCluster> {
         Arc::new(SimulatedCluster {
             simulation,
             recorder,
-            checks,
+            invariants: checks,
             counts: Counts::default(),
             masters: Mutex::default(),
-            changing: AtomicBool::new(false),
+            is_changing_membership: AtomicBool::new(false),
         })
     }
 
@@ -147,7 +147,7 @@ impl SimulatedCluster {
     /// All masters that were not removed from the cluster.
     pub(crate) fn members(&self) -> Vec<Arc<SimulatedMaster>> {
         let mut masters = self.masters();
-        masters.retain(|master| !master.is_retired());
+        masters.retain(|master| !master.is_removed());
         masters
     }
 
@@ -156,7 +156,7 @@ impl SimulatedCluster {
         let mut running = self.members();
         running.retain(|master| master.running().is_some());
         match target {
-            Target::Leader => running.iter().find(|master| master.leads()).cloned(),
+            Target::Leader => running.iter().find(|master| master.is_leader()).cloned(),
             Target::Any(number) if !running.is_empty() => {
                 Some(Arc::clone(&running[number % running.len()]))
             }
@@ -170,27 +170,27 @@ impl SimulatedCluster {
 
     /// Reserves the right to remove a member.
     pub(crate) fn begin_membership_change(&self) -> bool {
-        !self.changing.swap(true, Ordering::Relaxed)
+        !self.is_changing_membership.swap(true, Ordering::Relaxed)
     }
 
     pub(crate) fn end_membership_change(&self) {
-        self.changing.store(false, Ordering::Relaxed);
+        self.is_changing_membership.store(false, Ordering::Relaxed);
     }
 
     /// Adds a master with an empty disk, unless there are too many. It is not started.
-    pub(crate) fn add(&self) -> Option<Arc<SimulatedMaster>> {
+    pub(crate) fn add_master(&self) -> Option<Arc<SimulatedMaster>> {
         let mut masters = self.masters.lock();
         if masters.len() >= MASTERS_MAX {
             return None;
         }
         let master = Arc::new(SimulatedMaster {
-            machine: self.simulation.machine(&master_name(masters.len() + 1)),
+            machine: self.simulation.add_machine(&master_name(masters.len() + 1)),
             state: Mutex::new(MasterState {
                 store: None,
                 id: None,
                 stopped: CancellationToken::new(),
                 started: false,
-                retired: false,
+                is_removed: false,
             }),
         });
         masters.push(Arc::clone(&master));
@@ -201,7 +201,7 @@ impl SimulatedCluster {
     pub(crate) fn start(self: &Arc<Self>, master: &Arc<SimulatedMaster>, bootstrap: bool) {
         let stopped = {
             let mut state = master.state.lock();
-            if state.started || state.retired {
+            if state.started || state.is_removed {
                 return;
             }
             state.started = true;
@@ -218,7 +218,7 @@ impl SimulatedCluster {
             let Some(store) = opened.flatten() else {
                 return;
             };
-            count(&cluster.counts.starts);
+            increment(&cluster.counts.starts);
             cluster.trace(master.name(), &("runs", store.node_id()));
             let mut state = master.state.lock();
             state.id = Some(store.node_id());
@@ -246,7 +246,7 @@ impl SimulatedCluster {
                     | OpenError::Foreign { .. }
                     | OpenError::Io { .. }),
                 )) => {
-                    self.checks
+                    self.invariants
                         .fail(format!("{} does not open: {error:?}", master.name()));
                     return None;
                 }
@@ -274,8 +274,8 @@ impl SimulatedCluster {
             state.started = false;
             (state.store.take(), state.stopped.clone())
         };
-        count(&self.counts.crashes);
-        self.trace(master.name(), &("crashes", crash == Crash::Power));
+        increment(&self.counts.crashes);
+        self.trace(master.name(), &("crashes", crash == Crash::PowerLoss));
         stopped.cancel();
         master.machine.crash(crash);
         drop(store);
@@ -290,30 +290,30 @@ impl SimulatedCluster {
         }) = master.running()
         {
             self.trace(master.name(), &"shuts down");
-            let ending = machine.visit(async {
+            let ending = machine.run_unabortable(async {
                 store.transfer_leadership().await;
                 store.shutdown().await;
             });
             let ended =
-                tokio::time::timeout(SHUTDOWN_MAX, stopped.run_until_cancelled(ending)).await;
+                tokio::time::timeout(SHUTDOWN_TIMEOUT, stopped.run_until_cancelled(ending)).await;
             if ended.is_err() {
                 self.trace(master.name(), &"shutdown timed out");
             }
         }
-        self.crash(master, Crash::Process);
+        self.crash(master, Crash::ProcessKill);
     }
 
     /// Stops a master that was removed from the cluster.
-    pub(crate) fn retire(&self, master: &SimulatedMaster) {
-        self.crash(master, Crash::Process);
-        master.state.lock().retired = true;
+    pub(crate) fn stop_permanently(&self, master: &SimulatedMaster) {
+        self.crash(master, Crash::ProcessKill);
+        master.state.lock().is_removed = true;
     }
 
     /// Replaces the disk of a stopped machine by an empty one. The next start creates a new member.
     pub(crate) fn replace_disk(&self, master: &SimulatedMaster) {
         master.state.lock().id = None;
         if let Err(error) = master.machine.replace_disk() {
-            self.checks
+            self.invariants
                 .fail(format!("cannot remove the files of a machine: {error}"));
         }
     }

@@ -9,41 +9,45 @@ use kontiki_raft::simulation::{Crash, DiskBehavior, NetworkBehavior};
 use kontiki_raft::{ClusterError, Revision, Role, Store};
 use tokio::task::JoinSet;
 
-use crate::clients::request;
-use crate::cluster::{SimulatedCluster, SimulatedMaster, count};
+use crate::clients::await_response;
+use crate::cluster::{SimulatedCluster, SimulatedMaster, increment};
 use crate::scenario::{Fault, Target};
 
 /// The time between two attempts to remove a member.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long an election may take.
-const ELECTION_MAX: Duration = Duration::from_secs(3);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Attempts to remove a member.
 const ATTEMPTS_MAX: usize = 40;
 
 /// How long after its stop a master may still be admitted to the cluster, because of delayed messages.
-const ADMISSION_MAX: Duration = Duration::from_secs(15);
+const LATE_JOIN_DELAY_MAX: Duration = Duration::from_secs(15);
 
 /// Tasks for the delayed parts of faults, for example restarts.
-pub(crate) type Pending = JoinSet<()>;
+pub(crate) type DelayedTasks = JoinSet<()>;
 
 /// Injects a fault. Its later consequences are added to `pending`.
-pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &mut Pending) {
+pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &mut DelayedTasks) {
     cluster.trace("fault", fault);
     let network = cluster.simulation.network();
     match fault {
-        Fault::Kill(target, back) => crash(cluster, *target, Crash::Process, *back, pending),
-        Fault::PowerLoss(target, back) => crash(cluster, *target, Crash::Power, *back, pending),
-        Fault::PowerLossOfAll(back) => {
+        Fault::Kill(target, downtime) => {
+            crash(cluster, *target, Crash::ProcessKill, *downtime, pending)
+        }
+        Fault::PowerLoss(target, downtime) => {
+            crash(cluster, *target, Crash::PowerLoss, *downtime, pending)
+        }
+        Fault::PowerLossOfAll(downtime) => {
             for (master, times) in cluster.members().into_iter().zip(1..) {
-                cluster.crash(&master, Crash::Power);
-                after(cluster, pending, *back * times / 2, move |cluster| {
+                cluster.crash(&master, Crash::PowerLoss);
+                spawn_after(cluster, pending, *downtime * times / 2, move |cluster| {
                     cluster.start(&master, false);
                 });
             }
         }
-        Fault::CrashVoter(after, back) => {
-            let (cluster, after, back) = (Arc::clone(cluster), *after, *back);
-            pending.spawn(async move { crash_voter(&cluster, after, back).await });
+        Fault::CrashVoter(after, downtime) => {
+            let (cluster, after, downtime) = (Arc::clone(cluster), *after, *downtime);
+            pending.spawn(async move { crash_voter(&cluster, after, downtime).await });
         }
         Fault::Restart(target) => {
             if let Some(master) = cluster.choose(*target) {
@@ -54,15 +58,15 @@ pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &m
                 });
             }
         }
-        Fault::Isolate(target) => for_target(cluster, *target, |one, other| {
+        Fault::Isolate(target) => for_each_peer_of_target(cluster, *target, |one, other| {
             network.cut(one, other);
             network.cut(other, one);
         }),
         Fault::CutInbound(target) => {
-            for_target(cluster, *target, |one, other| network.cut(other, one));
+            for_each_peer_of_target(cluster, *target, |one, other| network.cut(other, one));
         }
         Fault::CutOutbound(target) => {
-            for_target(cluster, *target, |one, other| network.cut(one, other));
+            for_each_peer_of_target(cluster, *target, |one, other| network.cut(one, other));
         }
         Fault::CutOneWay(one, other) => {
             let members = cluster.members();
@@ -75,7 +79,7 @@ pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &m
             }
         }
         Fault::Partition(sides) => partition(cluster, *sides),
-        Fault::Heal => network.heal(),
+        Fault::HealPartitions => network.heal(),
         Fault::DegradeNetwork {
             lost_permille,
             late_permille,
@@ -101,7 +105,7 @@ pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &m
                     frozen: true,
                     ..DiskBehavior::default()
                 });
-                after(cluster, pending, *time, move |_| {
+                spawn_after(cluster, pending, *time, move |_| {
                     master.machine.disk().set_behavior(DiskBehavior::default());
                 });
             }
@@ -112,8 +116,8 @@ pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &m
                     failing: true,
                     ..DiskBehavior::default()
                 });
-                after(cluster, pending, *time, move |cluster| {
-                    cluster.crash(&master, Crash::Process);
+                spawn_after(cluster, pending, *time, move |cluster| {
+                    cluster.crash(&master, Crash::ProcessKill);
                     master.machine.disk().set_behavior(DiskBehavior::default());
                     cluster.start(&master, false);
                 });
@@ -125,8 +129,8 @@ pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &m
             }
         }
         Fault::Join => {
-            if let Some(master) = cluster.add() {
-                count(&cluster.counts.joined);
+            if let Some(master) = cluster.add_master() {
+                increment(&cluster.counts.joined);
                 cluster.start(&master, false);
             }
         }
@@ -150,12 +154,12 @@ fn crash(
     cluster: &Arc<SimulatedCluster>,
     target: Target,
     crash: Crash,
-    back: Duration,
-    pending: &mut Pending,
+    downtime: Duration,
+    pending: &mut DelayedTasks,
 ) {
     if let Some(master) = cluster.choose(target) {
         cluster.crash(&master, crash);
-        after(cluster, pending, back, move |cluster| {
+        spawn_after(cluster, pending, downtime, move |cluster| {
             cluster.start(&master, false);
         });
     }
@@ -163,12 +167,12 @@ fn crash(
 
 /// Kills the leader, then kills the first master that votes for a candidate, and isolates that candidate. The remaining masters have to
 /// elect again. The voter crashes `after` its vote, and restarts `downtime` later.
-async fn crash_voter(cluster: &Arc<SimulatedCluster>, after: Duration, back: Duration) {
+async fn crash_voter(cluster: &Arc<SimulatedCluster>, after: Duration, downtime: Duration) {
     let Some(leader) = cluster.choose(Target::Leader) else {
         return;
     };
-    let mut votes = cluster.checks.votes();
-    cluster.crash(&leader, Crash::Process);
+    let mut votes = cluster.invariants.votes();
+    cluster.crash(&leader, Crash::ProcessKill);
     let named = |id: u64| {
         cluster
             .members()
@@ -189,24 +193,24 @@ async fn crash_voter(cluster: &Arc<SimulatedCluster>, after: Duration, back: Dur
         }
         None
     };
-    let granted = tokio::time::timeout(ELECTION_MAX, granted).await;
+    let granted = tokio::time::timeout(ELECTION_TIMEOUT, granted).await;
     if let Ok(Some((voter, candidate))) = granted {
         // The candidate receives the vote first.
         tokio::time::sleep(after).await;
-        cluster.crash(&voter, Crash::Power);
-        for_each_other(cluster, &candidate, |one, other| {
+        cluster.crash(&voter, Crash::PowerLoss);
+        for_each_peer(cluster, &candidate, |one, other| {
             cluster.simulation.network().cut(one, other);
             cluster.simulation.network().cut(other, one);
         });
-        tokio::time::sleep(back).await;
+        tokio::time::sleep(downtime).await;
         cluster.start(&voter, false);
     }
     cluster.start(&leader, false);
 }
 
-fn after(
+fn spawn_after(
     cluster: &Arc<SimulatedCluster>,
-    pending: &mut Pending,
+    pending: &mut DelayedTasks,
     pause: Duration,
     then: impl FnOnce(&Arc<SimulatedCluster>) + Send + 'static,
 ) {
@@ -218,14 +222,14 @@ fn after(
 }
 
 /// Calls `cut` with the target and each other member.
-fn for_target(cluster: &SimulatedCluster, target: Target, cut: impl Fn(&str, &str)) {
+fn for_each_peer_of_target(cluster: &SimulatedCluster, target: Target, cut: impl Fn(&str, &str)) {
     if let Some(one) = cluster.choose(target) {
-        for_each_other(cluster, &one, cut);
+        for_each_peer(cluster, &one, cut);
     }
 }
 
 /// Calls `cut` with a master and each other member.
-fn for_each_other(cluster: &SimulatedCluster, one: &SimulatedMaster, cut: impl Fn(&str, &str)) {
+fn for_each_peer(cluster: &SimulatedCluster, one: &SimulatedMaster, cut: impl Fn(&str, &str)) {
     for other in cluster.members() {
         if other.name() != one.name() {
             cut(one.name(), other.name());
@@ -255,11 +259,11 @@ async fn remove(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>) 
     }
     match remove_member(cluster, id, master.name(), false).await {
         Some(true) => {
-            count(&cluster.counts.removed);
+            increment(&cluster.counts.removed);
             cluster.trace(master.name(), &"is removed");
-            cluster.retire(master);
+            cluster.stop_permanently(master);
             // If the master was still joining, a delayed request may have added it again.
-            tokio::time::sleep(ADMISSION_MAX).await;
+            tokio::time::sleep(LATE_JOIN_DELAY_MAX).await;
             if remove_member(cluster, id, master.name(), true).await == Some(true) {
                 cluster.end_membership_change();
             }
@@ -276,7 +280,7 @@ async fn replace(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>)
     let (Some(id), Some(running)) = (master.id(), master.running()) else {
         return;
     };
-    let Some(Ok(members)) = request(&running, running.store.members()).await else {
+    let Some(Ok(members)) = await_response(&running, running.store.members()).await else {
         return;
     };
     let voters = members.iter().filter(|member| member.role == Role::Voter);
@@ -287,8 +291,8 @@ async fn replace(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>)
     if !cluster.begin_membership_change() {
         return;
     }
-    count(&cluster.counts.replaced);
-    cluster.crash(master, Crash::Power);
+    increment(&cluster.counts.replaced);
+    cluster.crash(master, Crash::PowerLoss);
     if master.is_started() {
         return;
     }
@@ -297,7 +301,7 @@ async fn replace(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>)
         cluster.start(master, false);
         cluster.end_membership_change();
     } else {
-        cluster.checks.fail(format!(
+        cluster.invariants.fail(format!(
             "{} is not removed after the loss of its disk",
             master.name()
         ));
@@ -318,7 +322,7 @@ async fn remove_member(
         if let Some(running) = cluster.choose_running(Target::Any(number))
             && running.name() != name
         {
-            match request(&running, running.store.remove_member(id)).await {
+            match await_response(&running, running.store.remove_member(id)).await {
                 Some(Ok(()) | Err(ClusterError::NotFound { .. })) => return Some(true),
                 Some(Err(ClusterError::Refused { reason })) => {
                     cluster.trace(name, &("is not removed", &reason));
@@ -338,15 +342,19 @@ async fn remove_member(
     None
 }
 
-fn compact(cluster: &Arc<SimulatedCluster>, ago: u64, pending: &mut Pending) {
-    let Some(running) = cluster.choose_running(Target::Any(ago as usize)) else {
+fn compact(cluster: &Arc<SimulatedCluster>, revisions_kept: u64, pending: &mut DelayedTasks) {
+    let Some(running) = cluster.choose_running(Target::Any(revisions_kept as usize)) else {
         return;
     };
-    let to = running.store.applied_revision().0.saturating_sub(ago);
+    let to = running
+        .store
+        .applied_revision()
+        .0
+        .saturating_sub(revisions_kept);
     let cluster = Arc::clone(cluster);
     pending.spawn(async move {
-        if let Some(Ok(())) = request(&running, running.store.compact(Revision(to))).await {
-            count(&cluster.counts.compactions);
+        if let Some(Ok(())) = await_response(&running, running.store.compact(Revision(to))).await {
+            increment(&cluster.counts.compactions);
         }
     });
 }

@@ -28,9 +28,9 @@ pub(crate) type Violation = String;
 pub(crate) struct MachineLog {
     pub(crate) entries: BTreeMap<u64, LoggedEntry>,
     /// The last purged entry.
-    pub(crate) purged: Option<LogPosition>,
+    pub(crate) last_purged: Option<LogPosition>,
     /// The index of the last applied entry.
-    pub(crate) applied: Option<u64>,
+    pub(crate) applied_index: Option<u64>,
 }
 
 impl MachineLog {
@@ -40,16 +40,16 @@ impl MachineLog {
         match self.entries.get(&before) {
             Some(entry) => Some(entry.term),
             None => self
-                .purged
+                .last_purged
                 .filter(|purged| purged.index == before)
                 .map(|purged| purged.term),
         }
     }
 
     /// The index of the last entry, even if it is purged.
-    pub(crate) fn last(&self) -> Option<u64> {
+    pub(crate) fn last_index(&self) -> Option<u64> {
         let last = self.entries.last_key_value().map(|(index, _)| *index);
-        last.max(self.purged.map(|purged| purged.index))
+        last.max(self.last_purged.map(|purged| purged.index))
     }
 
     fn apply(&mut self, event: &StorageEvent) {
@@ -60,8 +60,8 @@ impl MachineLog {
                 applied,
             } => {
                 self.entries = log.iter().map(|entry| (entry.index, *entry)).collect();
-                self.purged = *purged;
-                self.applied = applied.map(|applied| applied.index);
+                self.last_purged = *purged;
+                self.applied_index = applied.map(|applied| applied.index);
             }
             StorageEvent::Entry(entry) => {
                 self.entries.insert(entry.index, *entry);
@@ -69,9 +69,9 @@ impl MachineLog {
             StorageEvent::Truncated { from } => drop(self.entries.split_off(from)),
             StorageEvent::Purged { last } => {
                 self.entries = self.entries.split_off(&(last.index + 1));
-                self.purged = Some(*last);
+                self.last_purged = Some(*last);
             }
-            StorageEvent::Applied(applied) => self.applied = Some(applied.index),
+            StorageEvent::Applied(applied) => self.applied_index = Some(applied.index),
             StorageEvent::Vote { .. } | StorageEvent::Changed { .. } => {}
         }
     }
@@ -79,7 +79,7 @@ impl MachineLog {
 
 /// The invariants that are checked during a run.
 #[derive(Default)]
-pub(crate) struct Checks {
+pub(crate) struct InvariantChecker {
     inner: Mutex<CheckState>,
     /// Cancelled by the first violation, which ends the run.
     pub(crate) violated: CancellationToken,
@@ -106,7 +106,7 @@ struct CheckState {
     violation: Option<Violation>,
 }
 
-impl Checks {
+impl InvariantChecker {
     /// Checks an event of a machine.
     pub(crate) fn observe(&self, machine: &str, event: &StorageEvent) {
         self.publish_vote(machine, event);
@@ -124,12 +124,12 @@ impl Checks {
         if matches!(event, StorageEvent::Opened { .. }) {
             *opened.entry(machine.to_owned()).or_default() += 1;
         }
-        let before = log.applied;
+        let applied_before = log.applied_index;
         log.apply(event);
         let result = one_leader
             .check(machine, event)
             .and_then(|()| logs_match.check(machine, log, event))
-            .and_then(|()| committed.check(machine, log, before, event))
+            .and_then(|()| committed.check(machine, log, applied_before, event))
             .and_then(|()| states.check(machine, event));
         drop(inner);
         if let Err(violation) = result {
@@ -177,12 +177,12 @@ impl Checks {
     }
 
     /// The number of opened databases.
-    pub(crate) fn opened(&self) -> u64 {
+    pub(crate) fn opened_database_count(&self) -> u64 {
         self.inner.lock().opened.values().sum()
     }
 
     /// The number of terms with a leader.
-    pub(crate) fn leaders(&self) -> u64 {
+    pub(crate) fn leader_count(&self) -> u64 {
         self.inner.lock().one_leader.count()
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kontiki_raft::{Op, Range, Role, Store};
 use parking_lot::Mutex;
 
-use crate::clients::{Client, ClientHistory, request};
+use crate::clients::{Client, ClientHistory, await_response};
 use crate::cluster::{RunningMaster, SimulatedCluster};
 use crate::invariants::Violation;
 use crate::invariants::states_are_equal::AppliedStates;
@@ -18,7 +18,7 @@ use crate::invariants::watches_have_no_gaps::WatchPosition;
 use crate::scenario::Scenario;
 
 /// How long the cluster may take to become healthy.
-const LIVE_MAX: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of voters in a cluster.
 const VOTERS_MAX: usize = 5;
 /// The time between two checks.
@@ -50,8 +50,13 @@ pub(crate) async fn check(
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     };
-    if tokio::time::timeout(LIVE_MAX, healthy).await.is_err() {
-        return Err(format!("{LIVE_MAX:?} after the last fault {problem}"));
+    if tokio::time::timeout(RECOVERY_TIMEOUT, healthy)
+        .await
+        .is_err()
+    {
+        return Err(format!(
+            "{RECOVERY_TIMEOUT:?} after the last fault {problem}"
+        ));
     }
     cluster.trace("all", &"healthy");
     Ok(())
@@ -93,7 +98,9 @@ async fn check_once(
     }
     check_members(cluster, &running).await?;
     check_states(cluster, &running)?;
-    let newest = cluster.checks.with_states(AppliedStates::newest);
+    let newest = cluster
+        .invariants
+        .with_states(AppliedStates::newest_revision);
     match positions
         .iter()
         .position(|position| position.lock().revision() < newest)
@@ -107,11 +114,11 @@ async fn check_members(
     cluster: &SimulatedCluster,
     running: &[RunningMaster],
 ) -> Result<(), String> {
-    let asked = &running[0];
-    let Some(Ok(members)) = request(asked, asked.store.members()).await else {
+    let queried = &running[0];
+    let Some(Ok(members)) = await_response(queried, queried.store.members()).await else {
         return Err(format!(
             "{} does not list the members",
-            asked.machine.name()
+            queried.machine.name()
         ));
     };
     let ids: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
@@ -126,14 +133,14 @@ async fn check_members(
         return Err(format!("{unhealthy:?} is not healthy"));
     }
     let voters = members.iter().filter(|member| member.role == Role::Voter);
-    let (voters, odd) = (voters.count(), (members.len() - 1) / 2 * 2 + 1);
-    if voters != odd.min(VOTERS_MAX) {
+    let (voters, largest_odd_count) = (voters.count(), (members.len() - 1) / 2 * 2 + 1);
+    if voters != largest_odd_count.min(VOTERS_MAX) {
         return Err(format!("{voters} of {} members vote", members.len()));
     }
     let leaders = cluster
         .members()
         .iter()
-        .filter(|master| master.leads())
+        .filter(|master| master.is_leader())
         .count();
     if leaders != 1 {
         return Err(format!("{leaders} masters lead"));
@@ -142,9 +149,9 @@ async fn check_members(
 }
 
 fn check_states(cluster: &SimulatedCluster, running: &[RunningMaster]) -> Result<(), String> {
-    cluster.checks.with_states(|applied| {
-        let newest = applied.newest();
-        let expected: Vec<_> = applied.all_at(newest).collect();
+    cluster.invariants.with_states(|applied| {
+        let newest = applied.newest_revision();
+        let expected: Vec<_> = applied.key_values_at(newest).collect();
         for RunningMaster { machine, store, .. } in running {
             let page = store
                 .range(Range::all(), None, 0)

@@ -55,7 +55,7 @@ impl Args {
                     parsed.first = value()?.parse().context("--seed")?;
                     parsed.last = parsed.first;
                 }
-                "--seeds" => (parsed.first, parsed.last) = seeds(&value()?)?,
+                "--seeds" => (parsed.first, parsed.last) = parse_seed_range(&value()?)?,
                 "--jobs" => parsed.jobs = value()?.parse().context("--jobs")?,
                 "--trace" => parsed.trace = true,
                 "--twice" => parsed.twice = true,
@@ -67,7 +67,7 @@ impl Args {
 }
 
 /// Parses `FIRST..LAST`, or the number of seeds from 1 on.
-fn seeds(text: &str) -> anyhow::Result<(u64, u64)> {
+fn parse_seed_range(text: &str) -> anyhow::Result<(u64, u64)> {
     let (first, last) = text.split_once("..").unwrap_or(("1", text));
     let number = |text: &str| text.trim_start_matches('=').parse().context("--seeds");
     Ok((number(first)?, number(last)?))
@@ -82,7 +82,7 @@ fn main() -> anyhow::Result<ExitCode> {
     }
     let started = Instant::now();
     let next = AtomicU64::new(args.first);
-    let found: Arc<Mutex<BTreeMap<u64, String>>> = Arc::default();
+    let violations: Arc<Mutex<BTreeMap<u64, String>>> = Arc::default();
     let totals: Mutex<BTreeMap<&'static str, u64>> = Mutex::default();
     std::thread::scope(|scope| {
         for _ in 0..args.jobs.max(1) {
@@ -99,7 +99,7 @@ fn main() -> anyhow::Result<ExitCode> {
                     }
                     if let Err(violation) = report.verdict {
                         eprintln!("seed {seed}: {violation}");
-                        found.lock().insert(seed, violation);
+                        violations.lock().insert(seed, violation);
                     }
                 }
             });
@@ -107,7 +107,7 @@ fn main() -> anyhow::Result<ExitCode> {
     });
     let seconds = started.elapsed().as_secs_f64();
     let count = args.last + 1 - args.first;
-    let found = found.lock();
+    let violations = violations.lock();
     writeln!(
         out,
         "{count} seeds in {seconds:.1} s: {:.1} seeds/s",
@@ -116,12 +116,12 @@ fn main() -> anyhow::Result<ExitCode> {
     for (what, count) in &*totals.lock() {
         writeln!(out, "  {count:>10} {what}")?;
     }
-    if found.is_empty() {
+    if violations.is_empty() {
         writeln!(out, "no violation")?;
         return Ok(ExitCode::SUCCESS);
     }
-    writeln!(out, "{} seeds with a violation:", found.len())?;
-    for (seed, violation) in &*found {
+    writeln!(out, "{} seeds with a violation:", violations.len())?;
+    for (seed, violation) in &*violations {
         writeln!(out, "  {seed}: {violation}")?;
     }
     writeln!(out, "replay one with: sim --seed N --trace")?;
@@ -181,9 +181,9 @@ mod tests {
 
     #[test]
     fn seeds_are_a_range_or_a_count() {
-        assert_eq!(seeds("5..9").unwrap(), (5, 9));
-        assert_eq!(seeds("5..=9").unwrap(), (5, 9));
-        assert_eq!(seeds("100").unwrap(), (1, 100));
-        assert!(seeds("many").is_err());
+        assert_eq!(parse_seed_range("5..9").unwrap(), (5, 9));
+        assert_eq!(parse_seed_range("5..=9").unwrap(), (5, 9));
+        assert_eq!(parse_seed_range("100").unwrap(), (1, 100));
+        assert!(parse_seed_range("many").is_err());
     }
 }

@@ -18,8 +18,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clients::{Client, ClientHistory};
 use crate::cluster::{Counts, SimulatedCluster};
-use crate::faults::{self, Pending};
-use crate::invariants::{Checks, Violation, linearizable};
+use crate::faults::{self, DelayedTasks};
+use crate::invariants::{InvariantChecker, Violation, linearizable};
 use crate::liveness;
 use crate::scenario::Scenario;
 use crate::trace::Trace;
@@ -29,9 +29,9 @@ use crate::watchers::Watcher;
 mod failover;
 
 /// How long forming the cluster may take, without faults.
-const FORM_MAX: Duration = Duration::from_secs(60);
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the consequences of the last faults may take.
-const PENDING_MAX: Duration = Duration::from_secs(300);
+const DELAYED_TASKS_TIMEOUT: Duration = Duration::from_secs(300);
 /// The tmpfs for the simulated disks' small files, for speed.
 const TMPFS: &str = "/dev/shm";
 
@@ -50,12 +50,12 @@ pub(crate) struct Report {
 
 /// Records panics during a run as violations. The runtime would otherwise hide them.
 pub(crate) fn record_panics() {
-    let print = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         if RUNNING.get() {
             PANIC.with_borrow_mut(|seen| seen.get_or_insert_with(|| panic.to_string()).clone());
         } else {
-            print(panic);
+            default_hook(panic);
         }
     }));
 }
@@ -102,7 +102,7 @@ pub(crate) fn run(seed: u64, print: bool) -> Report {
 /// A cluster without masters, whose events are recorded and checked.
 fn new_cluster(seed: u64, directory: &Path, print: bool) -> Arc<SimulatedCluster> {
     let trace = Arc::new(Trace::new(print));
-    let checks = Arc::new(Checks::default());
+    let checks = Arc::new(InvariantChecker::default());
     let simulation = {
         let (trace, checks) = (Arc::clone(&trace), Arc::clone(&checks));
         Simulation::new(seed, directory, move |machine, event| {
@@ -116,7 +116,7 @@ fn new_cluster(seed: u64, directory: &Path, print: bool) -> Arc<SimulatedCluster
 async fn simulate(seed: u64, directory: &Path, print: bool) -> Report {
     let scenario = Scenario::from_seed(seed);
     let cluster = new_cluster(seed, directory, print);
-    let checks = Arc::clone(&cluster.checks);
+    let checks = Arc::clone(&cluster.invariants);
     cluster.trace("seed", &seed);
     let history = Arc::new(ClientHistory::default());
     let violated = checks.violated.clone();
@@ -127,7 +127,7 @@ async fn simulate(seed: u64, directory: &Path, print: bool) -> Report {
         checks.fail(violation);
     }
     for master in cluster.masters() {
-        cluster.crash(&master, Crash::Process);
+        cluster.crash(&master, Crash::ProcessKill);
     }
     let mut hasher = DefaultHasher::new();
     cluster.recorder.digest().hash(&mut hasher);
@@ -139,18 +139,22 @@ async fn simulate(seed: u64, directory: &Path, print: bool) -> Report {
     }
 }
 
-fn counts(counts: &Counts, checks: &Checks, age: Duration) -> BTreeMap<&'static str, u64> {
+fn counts(
+    counts: &Counts,
+    checks: &InvariantChecker,
+    age: Duration,
+) -> BTreeMap<&'static str, u64> {
     let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     BTreeMap::from([
         ("simulated seconds", age.as_secs()),
-        ("leaders", checks.leaders()),
+        ("leaders", checks.leader_count()),
         ("crashes", read(&counts.crashes)),
         ("starts", read(&counts.starts)),
         ("masters that joined", read(&counts.joined)),
         ("masters removed", read(&counts.removed)),
         ("masters replaced", read(&counts.replaced)),
         ("compactions", read(&counts.compactions)),
-        ("databases opened", checks.opened()),
+        ("databases opened", checks.opened_database_count()),
         ("writes answered", read(&counts.writes)),
         ("writes with unknown outcome", read(&counts.writes_unknown)),
         ("linearizable reads", read(&counts.reads)),
@@ -167,34 +171,34 @@ async fn run_phases(
     history: &Arc<ClientHistory>,
 ) -> Result<(), Violation> {
     form_cluster(scenario.masters, cluster).await?;
-    let stop = CancellationToken::new();
+    let stop_clients = CancellationToken::new();
     let mut clients = JoinSet::new();
     let mut watchers = JoinSet::new();
     for number in 0..scenario.clients {
         let (cluster, history) = (Arc::clone(cluster), Arc::clone(history));
         let client = Client::new(number, seed, scenario, cluster, history);
-        clients.spawn(client.run(stop.clone()));
+        clients.spawn(client.run(stop_clients.clone()));
     }
-    let watching = CancellationToken::new();
+    let stop_watchers = CancellationToken::new();
     let mut positions = Vec::new();
     for number in 0..scenario.watchers {
         let watcher = Watcher::new(number, seed, Arc::clone(cluster));
         positions.push(Arc::clone(&watcher.position));
-        watchers.spawn(watcher.run(watching.clone()));
+        watchers.spawn(watcher.run(stop_watchers.clone()));
     }
-    let mut pending = Pending::new();
+    let mut pending = DelayedTasks::new();
     for (pause, fault) in &scenario.faults {
         tokio::time::sleep(*pause).await;
         while pending.try_join_next().is_some() {}
         faults::inject(cluster, fault, &mut pending);
     }
     heal(cluster, pending).await?;
-    stop.cancel();
+    stop_clients.cancel();
     while clients.join_next().await.is_some() {}
     liveness::check(seed, scenario, cluster, history, &positions).await?;
-    watching.cancel();
+    stop_watchers.cancel();
     cluster
-        .checks
+        .invariants
         .with_states(|applied| linearizable::check(&history.operations(), applied))
 }
 
@@ -203,7 +207,7 @@ async fn form_cluster(masters: usize, cluster: &Arc<SimulatedCluster>) -> Result
     let formed = async {
         for number in 0..masters {
             let master = cluster
-                .add()
+                .add_master()
                 .expect("a scenario has at most MASTERS_MAX masters");
             cluster.start(&master, number == 0);
             while number == 0 && master.running().is_none() {
@@ -218,14 +222,14 @@ async fn form_cluster(masters: usize, cluster: &Arc<SimulatedCluster>) -> Result
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let formed = tokio::time::timeout(FORM_MAX, formed).await;
-    formed.map_err(|_| format!("no cluster is formed within {FORM_MAX:?}"))
+    let formed = tokio::time::timeout(FORMATION_TIMEOUT, formed).await;
+    formed.map_err(|_| format!("no cluster is formed within {FORMATION_TIMEOUT:?}"))
 }
 
 /// Ends all faults, and starts all members.
-async fn heal(cluster: &Arc<SimulatedCluster>, mut pending: Pending) -> Result<(), Violation> {
+async fn heal(cluster: &Arc<SimulatedCluster>, mut pending: DelayedTasks) -> Result<(), Violation> {
     cluster.trace("fault", &"all faults end");
-    let well = || {
+    let clear_faults = || {
         cluster.simulation.network().heal();
         cluster
             .simulation
@@ -235,14 +239,17 @@ async fn heal(cluster: &Arc<SimulatedCluster>, mut pending: Pending) -> Result<(
             master.machine.disk().set_behavior(DiskBehavior::default());
         }
     };
-    well();
-    let settled = async { while pending.join_next().await.is_some() {} };
-    if tokio::time::timeout(PENDING_MAX, settled).await.is_err() {
+    clear_faults();
+    let all_joined = async { while pending.join_next().await.is_some() {} };
+    if tokio::time::timeout(DELAYED_TASKS_TIMEOUT, all_joined)
+        .await
+        .is_err()
+    {
         return Err(format!(
-            "the consequences of the faults have not ended after {PENDING_MAX:?}"
+            "the consequences of the faults have not ended after {DELAYED_TASKS_TIMEOUT:?}"
         ));
     }
-    well();
+    clear_faults();
     for master in cluster.members() {
         cluster.start(&master, false);
     }

@@ -64,7 +64,7 @@ pub(crate) enum Fault {
     /// The machines are partitioned into two groups, by the bits of this number.
     Partition(u64),
     /// All network partitions end.
-    Heal,
+    HealPartitions,
     /// Messages are lost, delayed and duplicated.
     DegradeNetwork {
         /// Lost messages per thousand.
@@ -101,17 +101,17 @@ impl Scenario {
         let masters = *[1, 3, 3, 3, 3, 5, 5]
             .choose(&mut rng)
             .expect("the list is not empty");
-        let mut left = Duration::from_secs(rng.random_range(FAULTS_SECONDS));
+        let mut remaining = Duration::from_secs(rng.random_range(FAULTS_SECONDS));
         let pause_max = Duration::from_millis(rng.random_range(200..3000));
         let kinds = FaultKinds::draw(&mut rng);
         let mut faults = Vec::new();
         loop {
-            let pause = between(&mut rng, 20, pause_max.as_millis() as u64);
-            if pause > left {
+            let pause = random_duration(&mut rng, 20, pause_max.as_millis() as u64);
+            if pause > remaining {
                 break;
             }
-            left -= pause;
-            faults.push((pause, kinds.fault(&mut rng)));
+            remaining -= pause;
+            faults.push((pause, kinds.random_fault(&mut rng)));
         }
         Scenario {
             masters,
@@ -131,7 +131,7 @@ struct FaultKinds(Vec<FaultKind>);
 #[derive(Clone, Copy)]
 enum FaultKind {
     Crashes,
-    Cuts,
+    Partitions,
     Messages,
     Disks,
     Members,
@@ -140,8 +140,8 @@ enum FaultKind {
 
 impl FaultKinds {
     fn draw(rng: &mut SmallRng) -> FaultKinds {
-        use FaultKind::{Crashes, Cuts, Disks, Maintenance, Members, Messages};
-        let mut kinds: Vec<FaultKind> = [Crashes, Cuts, Messages, Disks, Members]
+        use FaultKind::{Crashes, Disks, Maintenance, Members, Messages, Partitions};
+        let mut kinds: Vec<FaultKind> = [Crashes, Partitions, Messages, Disks, Members]
             .into_iter()
             .filter(|_| rng.random_bool(0.5))
             .collect();
@@ -152,28 +152,28 @@ impl FaultKinds {
         FaultKinds(kinds)
     }
 
-    fn fault(&self, rng: &mut SmallRng) -> Fault {
+    fn random_fault(&self, rng: &mut SmallRng) -> Fault {
         let target = if rng.random_bool(0.4) {
             Target::Leader
         } else {
             Target::Any(rng.random_range(0..MASTERS_MAX))
         };
-        let soon = between(rng, 10, 2500);
+        let fault_duration = random_duration(rng, 10, 2500);
         match self.0.choose(rng).expect("there are always two kinds") {
             FaultKind::Crashes => match rng.random_range(0..8) {
-                0 | 1 => Fault::Kill(target, soon),
-                2..=4 => Fault::PowerLoss(target, soon),
-                5 => Fault::PowerLossOfAll(soon),
-                6 => Fault::CrashVoter(between(rng, 2, 12), between(rng, 1, 100)),
+                0 | 1 => Fault::Kill(target, fault_duration),
+                2..=4 => Fault::PowerLoss(target, fault_duration),
+                5 => Fault::PowerLossOfAll(fault_duration),
+                6 => Fault::CrashVoter(random_duration(rng, 2, 12), random_duration(rng, 1, 100)),
                 _ => Fault::Restart(target),
             },
-            FaultKind::Cuts => match rng.random_range(0..9) {
+            FaultKind::Partitions => match rng.random_range(0..9) {
                 0 | 1 => Fault::Isolate(target),
                 2 => Fault::CutInbound(target),
                 3 => Fault::CutOutbound(target),
                 4 => Fault::CutOneWay(rng.random_range(0..7), rng.random_range(0..7)),
                 5 => Fault::Partition(rng.random()),
-                _ => Fault::Heal,
+                _ => Fault::HealPartitions,
             },
             FaultKind::Messages => match rng.random_range(0..3) {
                 0 | 1 => Fault::DegradeNetwork {
@@ -185,8 +185,8 @@ impl FaultKinds {
             },
             FaultKind::Disks => match rng.random_range(0..6) {
                 0..=2 => Fault::SlowDisk(target, *[0, 30, 300].choose(rng).expect("not empty")),
-                3 | 4 => Fault::FreezeDisk(target, soon),
-                _ => Fault::FailDisk(target, soon),
+                3 | 4 => Fault::FreezeDisk(target, fault_duration),
+                _ => Fault::FailDisk(target, fault_duration),
             },
             FaultKind::Members => match rng.random_range(0..5) {
                 0 | 1 => Fault::Join,
@@ -202,7 +202,7 @@ impl FaultKinds {
     }
 }
 
-fn between(rng: &mut SmallRng, ms_min: u64, ms_max: u64) -> Duration {
+fn random_duration(rng: &mut SmallRng, ms_min: u64, ms_max: u64) -> Duration {
     Duration::from_millis(rng.random_range(ms_min..=ms_max))
 }
 

@@ -12,7 +12,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio_util::sync::CancellationToken;
 
 use crate::clients::RETRY_INTERVAL;
-use crate::cluster::{RunningMaster, SimulatedCluster, count};
+use crate::cluster::{RunningMaster, SimulatedCluster, increment};
 use crate::invariants::watches_have_no_gaps::WatchPosition;
 use crate::scenario::Target;
 
@@ -27,12 +27,12 @@ enum StateUpdate {
 struct UpdateSender(UnboundedSender<StateUpdate>);
 
 impl Observer for UpdateSender {
-    fn replace(&self, _parts: Vec<StatePart<'_>>, revision: Revision) {
+    fn replace_state(&self, _parts: Vec<StatePart<'_>>, revision: Revision) {
         // The watcher may have stopped.
         drop(self.0.send(StateUpdate::Replaced(revision)));
     }
 
-    fn applied(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<Change>]) {
         drop(self.0.send(StateUpdate::Changed(changes.to_vec())));
     }
 }
@@ -82,18 +82,18 @@ impl Watcher {
         while let Some(update) = updates.recv().await {
             let received = match update {
                 StateUpdate::Replaced(revision) => match self.read_missed(master, revision) {
-                    Ok(changes) => self.receive(&changes),
+                    Ok(changes) => self.check_changes(&changes),
                     Err(error) => return self.handle_error(master, &error),
                 },
                 StateUpdate::Changed(mut changes) => {
                     // The master may lag behind the one that was watched before.
                     changes.retain(|change| change.revision.0 >= from);
-                    self.receive(&changes)
+                    self.check_changes(&changes)
                 }
             };
             if let Err(violation) = received {
                 let violation = format!("{} at {}: {violation}", self.name, master.name());
-                return self.cluster.checks.fail(violation);
+                return self.cluster.invariants.fail(violation);
             }
         }
     }
@@ -114,12 +114,12 @@ impl Watcher {
         Ok(changes)
     }
 
-    fn receive(&self, changes: &[Arc<Change>]) -> Result<(), String> {
+    fn check_changes(&self, changes: &[Arc<Change>]) -> Result<(), String> {
         for change in changes {
-            count(&self.cluster.counts.watched_changes);
+            increment(&self.cluster.counts.watched_changes);
             let mut position = self.position.lock();
             self.cluster
-                .checks
+                .invariants
                 .with_states(|states| position.advance(change, states))?;
         }
         Ok(())
@@ -134,7 +134,7 @@ impl Watcher {
         };
         let next = self.position.lock().revision() + 1;
         if compacted.0 < next {
-            return self.cluster.checks.fail(format!(
+            return self.cluster.invariants.fail(format!(
                 "{} needs revision {next}, and gets the error that the history begins after {compacted}",
                 self.name
             ));
@@ -142,7 +142,7 @@ impl Watcher {
         if let Ok(page) = master.store.range(Range::all(), None, 0)
             && page.revision.0 >= next
         {
-            count(&self.cluster.counts.restarted_watches);
+            increment(&self.cluster.counts.restarted_watches);
             self.position.lock().reset(page.revision.0);
         }
     }

@@ -9,7 +9,7 @@ use anyhow::Result;
 
 use super::disk;
 use super::load::{self, LoadOperation};
-use super::members::Members;
+use super::store_cluster::Members;
 
 const MEMBERS: usize = 3;
 const VALUE_BYTES: usize = 4096;
@@ -26,30 +26,34 @@ const RESTARTS: usize = 3;
 ///
 /// # Errors
 /// A store does not start, or fails under load.
-pub fn run(below: &Path, megabytes: u64, print: &mut dyn FnMut(&str)) -> Result<()> {
+pub fn run(parent_dir: &Path, megabytes: u64, print: &mut dyn FnMut(&str)) -> Result<()> {
     let keys = megabytes * 1_000_000 / VALUE_BYTES as u64;
     print(&format!(
         "Store with {megabytes} MB of state ({keys} keys of {VALUE_BYTES} bytes that do not compress), {MEMBERS} masters in {MEMBERS} processes, mutual TLS, fsync on"
     ));
-    print(&format!("  {}", disk::describe(below)?));
-    let mut members = Members::start(below, MEMBERS)?;
+    print(&format!("  {}", disk::describe_fsync_latency(parent_dir)?));
+    let mut members = Members::start(parent_dir, MEMBERS)?;
     let begun = Instant::now();
-    members.fill(0, keys, VALUE_BYTES)?;
+    members.fill_with_keys(0, keys, VALUE_BYTES)?;
     members.wait_for_voters(MEMBERS)?;
     print(&format!(
         "  filled at {:.0} MB/s, replicated",
         megabytes as f64 / begun.elapsed().as_secs_f64()
     ));
-    catch_up(&mut members, megabytes, print)?;
-    restarts(&mut members, print)
+    measure_catch_up(&mut members, megabytes, print)?;
+    measure_restarts(&mut members, print)
 }
 
-fn catch_up(members: &mut Members, megabytes: u64, print: &mut dyn FnMut(&str)) -> Result<()> {
+fn measure_catch_up(
+    members: &mut Members,
+    megabytes: u64,
+    print: &mut dyn FnMut(&str),
+) -> Result<()> {
     let leader = members.leader(0)?;
     let wiped = (leader + 1) % MEMBERS;
     load::start(members.child(leader), LoadOperation::Put, WRITERS)?;
     load::sleep(WARM_UP);
-    let before = load::count(&mut [members.child(leader)], &[], BASELINE)?;
+    let before = load::measure_running(&mut [members.child(leader)], &[], BASELINE)?;
 
     members.kill(wiped)?;
     members.wipe(wiped)?;
@@ -59,15 +63,15 @@ fn catch_up(members: &mut Members, megabytes: u64, print: &mut dyn FnMut(&str)) 
     let took = begun.elapsed();
     let sample = load::sample(members.child(leader))?;
     let during = sample.rate_since(&written, took);
-    members.wait_for_voters_at(leader, MEMBERS)?;
-    let voter = begun.elapsed();
+    members.wait_for_voters_via(leader, MEMBERS)?;
+    let time_to_voter = begun.elapsed();
     load::stop(members.child(leader))?;
     print(&format!(
         "  a wiped follower has caught up after {:.1} s ({:.0} MB/s) and votes after {:.1} s; the leader, {WRITERS} writers of {} bytes: \
          {:.0}/s before, {:.0}/s meanwhile: {:.0} % (goal 70 %)",
         took.as_secs_f64(),
         megabytes as f64 / took.as_secs_f64(),
-        voter.as_secs_f64(),
+        time_to_voter.as_secs_f64(),
         load::VALUE_BYTES,
         before.rate,
         during,
@@ -76,31 +80,31 @@ fn catch_up(members: &mut Members, megabytes: u64, print: &mut dyn FnMut(&str)) 
     Ok(())
 }
 
-fn restarts(members: &mut Members, print: &mut dyn FnMut(&str)) -> Result<()> {
-    let mut killed = Vec::new();
-    let mut closed = Vec::new();
-    let mut together = Vec::new();
+fn measure_restarts(members: &mut Members, print: &mut dyn FnMut(&str)) -> Result<()> {
+    let mut after_sigkill = Vec::new();
+    let mut after_shutdown = Vec::new();
+    let mut after_sigkill_of_all = Vec::new();
     for round in 0..RESTARTS {
         let follower = (members.leader(0)? + 1 + round % 2) % MEMBERS;
         let other = (follower + 1) % MEMBERS;
         members.kill(follower)?;
-        killed.push(members.restart(follower)?);
-        members.wait_for_voters_at(other, MEMBERS)?;
-        members.close(follower)?;
-        closed.push(members.restart(follower)?);
-        members.wait_for_voters_at(other, MEMBERS)?;
+        after_sigkill.push(members.restart(follower)?);
+        members.wait_for_voters_via(other, MEMBERS)?;
+        members.shut_down(follower)?;
+        after_shutdown.push(members.restart(follower)?);
+        members.wait_for_voters_via(other, MEMBERS)?;
         for n in 0..MEMBERS {
             members.kill(n)?;
         }
-        together.push(members.restart_all()?);
+        after_sigkill_of_all.push(members.restart_all()?);
         members.wait_for_voters(MEMBERS)?;
     }
     for (what, took) in [
-        ("a follower after SIGKILL", &mut killed),
-        ("a follower after a graceful shutdown", &mut closed),
+        ("a follower after SIGKILL", &mut after_sigkill),
+        ("a follower after a graceful shutdown", &mut after_shutdown),
         (
             "all three after SIGKILL of all, the last one",
-            &mut together,
+            &mut after_sigkill_of_all,
         ),
     ] {
         took.sort();

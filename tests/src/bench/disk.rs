@@ -17,7 +17,7 @@ const BLOCK: [u8; 4096] = [7; 4096];
 ///
 /// # Errors
 /// The directory is in memory, where an fsync does nothing, or cannot be written.
-pub fn describe(dir: &Path) -> Result<String> {
+pub fn describe_fsync_latency(dir: &Path) -> Result<String> {
     let kind = rustix::fs::statfs(dir)
         .with_context(|| format!("cannot statfs {}", dir.display()))?
         .f_type;

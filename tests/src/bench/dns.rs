@@ -15,7 +15,7 @@ use crate::host::TestHost;
 use crate::process;
 
 /// Queries in flight when the server is saturated.
-const WINDOW: usize = 32;
+const QUERIES_IN_FLIGHT: usize = 32;
 /// The rate at which latencies are measured, in queries per second.
 const RATE: u32 = 50_000;
 /// Time after which an answer counts as lost.
@@ -45,7 +45,7 @@ pub fn run(span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
         ("names of the cluster", "default.svc.cluster.local"),
         ("other names, cached", "example.test"),
     ] {
-        let questions = (0..SERVICES).map(|i| question(&format!("svc-{i}.{domain}")));
+        let questions = (0..SERVICES).map(|i| a_record_query(&format!("svc-{i}.{domain}")));
         let mut load = DnsClient::new(server, questions.collect())?;
         load.measure_throughput(WARM_UP)?;
         let cpu = process::cpu_time_exact(child.pid())?;
@@ -53,14 +53,15 @@ pub fn run(span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
         let used = process::cpu_time_exact(child.pid())? - cpu;
         let mut took = load.measure_latencies(RATE, span)?;
         took.sort_unstable();
-        let part = |of: usize| took[(took.len() - 1) * of / 1000].as_secs_f64() * 1e3;
+        let permille_ms =
+            |permille: usize| took[(took.len() - 1) * permille / 1000].as_secs_f64() * 1e3;
         print(&format!(
             "  {what:<22} {:>7.0}/s, {:.1} us CPU; at {RATE}/s p50 {:.3} ms, p99 {:.3} ms, p99.9 {:.3} ms",
             rate.count as f64 / rate.took.as_secs_f64(),
             used.as_secs_f64() * 1e6 / rate.count as f64,
-            part(500),
-            part(990),
-            part(999),
+            permille_ms(500),
+            permille_ms(990),
+            permille_ms(999),
         ));
     }
     drop(child);
@@ -70,13 +71,13 @@ pub fn run(span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
 }
 
 /// Size of the client's receive buffer.
-const ANSWERS_BYTES_MAX: usize = 4 << 20;
+const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 
 /// A DNS query for the A records of a name.
 ///
 /// # Panics
 /// Panics if a label of the name is too long.
-pub fn question(name: &str) -> Vec<u8> {
+pub fn a_record_query(name: &str) -> Vec<u8> {
     // Recursion desired, one question.
     let mut bytes = vec![0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {
@@ -109,7 +110,7 @@ impl DnsClient {
         socket.connect(server)?;
         socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;
         // Answers wait in the socket while this client is busy.
-        set_socket_recv_buffer_size_force(&socket, ANSWERS_BYTES_MAX)?;
+        set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER_BYTES)?;
         Ok(DnsClient {
             socket,
             questions,
@@ -144,7 +145,7 @@ impl DnsClient {
     /// Sends the next query whenever one is answered.
     fn measure_throughput(&mut self, span: Duration) -> Result<Throughput> {
         let begun = Instant::now();
-        for _ in 0..WINDOW {
+        for _ in 0..QUERIES_IN_FLIGHT {
             self.send_question()?;
         }
         let mut count = 0;
@@ -153,11 +154,11 @@ impl DnsClient {
             count += 1;
             self.send_question()?;
         }
-        for _ in 0..WINDOW {
+        for _ in 0..QUERIES_IN_FLIGHT {
             self.receive_answer().context("no answer in time")?;
         }
         Ok(Throughput {
-            count: count + WINDOW,
+            count: count + QUERIES_IN_FLIGHT,
             took: begun.elapsed(),
         })
     }
@@ -194,7 +195,7 @@ impl DnsClient {
 /// A resolver that answers with the same address for every name.
 struct FixedResolver {
     address: SocketAddr,
-    ended: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
@@ -204,21 +205,21 @@ impl FixedResolver {
         socket.set_read_timeout(Some(Duration::from_millis(100)))?;
         let address = socket.local_addr()?;
         let ended = Arc::new(AtomicBool::new(false));
-        let until = ended.clone();
+        let thread_should_stop = ended.clone();
         let thread = std::thread::spawn(move || {
             let mut buffer = [0; 512];
-            while !until.load(Ordering::Relaxed) {
+            while !thread_should_stop.load(Ordering::Relaxed) {
                 // A read timeout, to check whether to stop.
                 let Ok((n, peer)) = socket.recv_from(&mut buffer) else {
                     continue;
                 };
                 // The client may have closed its socket.
-                let _ = socket.send_to(&answer(&buffer[..n]), peer);
+                let _ = socket.send_to(&fixed_response(&buffer[..n]), peer);
             }
         });
         Ok(FixedResolver {
             address,
-            ended,
+            should_stop: ended,
             thread: Some(thread),
         })
     }
@@ -226,7 +227,7 @@ impl FixedResolver {
 
 impl Drop for FixedResolver {
     fn drop(&mut self) {
-        self.ended.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             // A panic of the resolver thread has already been printed.
             let _ = thread.join();
@@ -235,7 +236,7 @@ impl Drop for FixedResolver {
 }
 
 /// The answer to a query with one question.
-fn answer(request: &[u8]) -> Vec<u8> {
+fn fixed_response(request: &[u8]) -> Vec<u8> {
     let name = request[HEADER_BYTES..].iter().position(|b| *b == 0);
     let end = name.map_or(request.len(), |at| HEADER_BYTES + at + 5);
     let mut bytes = request[..end.min(request.len())].to_vec();

@@ -67,12 +67,18 @@ fn serve(upstream: SocketAddr, started: tokio::sync::oneshot::Sender<Result<Sock
 async fn start(upstream: SocketAddr, tasks: &Tasks) -> Result<Dns> {
     let mut config = DnsConfig::new(vec![(Ipv4Addr::LOCALHOST, 0).into()]);
     config.upstreams = vec![upstream];
-    let dns = Dns::start(config, &cluster().api(), tasks, &Metrics::default()).await?;
-    dns.synced().await;
+    let dns = Dns::start(
+        config,
+        &fake_api_with_services().api(),
+        tasks,
+        &Metrics::default(),
+    )
+    .await?;
+    dns.wait_for_sync().await;
     Ok(dns)
 }
 
-fn cluster() -> FakeApi {
+fn fake_api_with_services() -> FakeApi {
     let api = FakeApi::default();
     api.put(
         known::namespaces(),

@@ -46,10 +46,10 @@ impl Etcd {
     ///
     /// # Errors
     /// etcd is not installed, or its members do not form a cluster.
-    pub fn start(below: &Path, count: usize) -> Result<Etcd> {
+    pub fn start(parent_dir: &Path, count: usize) -> Result<Etcd> {
         let dir = tempfile::Builder::new()
             .prefix("kontiki-bench-etcd-")
-            .tempdir_in(below)?;
+            .tempdir_in(parent_dir)?;
         let addresses = (0..count)
             .map(|_| Ok((reserve_tcp_port()?, reserve_tcp_port()?)))
             .collect::<Result<Vec<_>>>()?;
@@ -60,7 +60,7 @@ impl Etcd {
         let mut members = Vec::new();
         for (n, (client, peer)) in addresses.iter().enumerate() {
             members.push(Member {
-                process: start(dir.path(), n, *client, *peer, &cluster.join(","))?,
+                process: spawn_member(dir.path(), n, *client, *peer, &cluster.join(","))?,
                 client_address: *client,
             });
         }
@@ -127,7 +127,7 @@ impl Etcd {
     }
 }
 
-fn start(
+fn spawn_member(
     dir: &Path,
     n: usize,
     client: SocketAddr,

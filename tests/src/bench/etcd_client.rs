@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tonic::transport::{Channel, Endpoint};
 
 use super::child::{ChildRequest, ServeRequests};
-use super::load::{KEYS, LoadOperation, VALUE_BYTES, Workers, value};
+use super::load::{KEYS, LoadOperation, VALUE_BYTES, Workers, incompressible_value};
 use proto::kv_client::KvClient;
 use proto::maintenance_client::MaintenanceClient;
 
@@ -89,13 +89,13 @@ impl ServeRequests for EtcdClient {
             }
             ChildRequest::Specific(EtcdClientRequest::Prepare) => {
                 let channel = self.channels.first().context("not connected")?;
-                put(channel.clone(), 0, value(0, VALUE_BYTES)).await?;
+                put(channel.clone(), 0, incompressible_value(0, VALUE_BYTES)).await?;
                 Ok(Value::Null)
             }
             ChildRequest::Load(load) => {
                 let channels = &self.channels;
                 Workers::serve(&mut self.workers, load, |work, count| {
-                    workers(channels, work, count)
+                    start_workers(channels, work, count)
                 })
                 .await
             }
@@ -111,24 +111,27 @@ async fn connect(endpoint: &str) -> Result<Channel> {
 async fn state(endpoint: &str) -> Result<MemberState> {
     let mut client = MaintenanceClient::new(connect(endpoint).await?);
     let status = client.status(proto::StatusRequest {}).await?.into_inner();
-    let own = status.header.context("the status has no header")?.member_id;
+    let member_id = status.header.context("the status has no header")?.member_id;
     if status.leader == 0 {
         bail!("{endpoint} knows no leader");
     }
     Ok(MemberState {
         version: status.version,
-        leader: status.leader == own,
+        leader: status.leader == member_id,
     })
 }
 
-fn workers(channels: &[Channel], work: LoadOperation, count: usize) -> Result<Workers> {
+fn start_workers(channels: &[Channel], work: LoadOperation, count: usize) -> Result<Workers> {
     if channels.is_empty() {
         bail!("not connected");
     }
     let next = Arc::new(AtomicU64::new(0));
     Ok(Workers::start(count, |worker| {
         let channel = channels[worker % channels.len()].clone();
-        let (next, value) = (Arc::clone(&next), value(worker as u64, VALUE_BYTES));
+        let (next, value) = (
+            Arc::clone(&next),
+            incompressible_value(worker as u64, VALUE_BYTES),
+        );
         move || {
             let (channel, value) = (channel.clone(), value.clone());
             let n = next.fetch_add(1, Ordering::Relaxed) % KEYS;

@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use super::http::{Access, Connection};
+use super::http::{ApiClientConfig, Connection};
 use super::load;
 use super::masters::{Masters, MemberStatus};
 use crate::host::TestHost;
@@ -31,18 +31,18 @@ const UNDISTURBED_TIME: Duration = Duration::from_secs(2);
 const LOAD_AFTER_BINDING: Duration = Duration::from_secs(1);
 /// A write or trial that takes longer fails the measurement.
 const DEADLINE: Duration = Duration::from_secs(30);
-const RETRY: Duration = Duration::from_millis(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// An accepted write.
 #[derive(Clone, Copy, Debug)]
-struct Accepted {
+struct AcceptedWrite {
     master: usize,
     at: Instant,
 }
 
 /// The accepted writes.
-type AcceptedWrites = Arc<Mutex<Vec<Accepted>>>;
+type AcceptedWrites = Arc<Mutex<Vec<AcceptedWrite>>>;
 
 /// The results of a round.
 #[derive(Clone, Copy, Debug)]
@@ -57,14 +57,14 @@ struct FailoverTimes {
 ///
 /// # Errors
 /// Masters do not start or do not recover, or a trial is lost.
-pub fn run(kontiki: &Path, below: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
+pub fn run(kontiki: &Path, parent_dir: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     let host = TestHost::enter()?;
-    let mut masters = Masters::start(kontiki, below)?;
-    masters.grow(MASTERS)?;
+    let mut masters = Masters::start(kontiki, parent_dir)?;
+    masters.grow_to(MASTERS)?;
     let accesses = (0..MASTERS)
-        .map(|n| masters.access(n))
+        .map(|n| masters.client_config(n))
         .collect::<Result<Vec<_>>>()?;
-    masters.runtime().block_on(make_node(&accesses[0]))?;
+    masters.runtime().block_on(create_node(&accesses[0]))?;
     let accepted_writes: AcceptedWrites = Arc::default();
     let mut writers = JoinSet::new();
     for (master, access) in accesses.iter().enumerate() {
@@ -72,7 +72,7 @@ pub fn run(kontiki: &Path, below: &Path, print: &mut dyn FnMut(&str)) -> Result<
             let (access, accepted_writes) = (access.clone(), Arc::clone(&accepted_writes));
             let name = format!("writer-{master}-{n}");
             writers.spawn_on(
-                write(access, master, name, accepted_writes),
+                write_continuously(access, master, name, accepted_writes),
                 masters.runtime().handle(),
             );
         }
@@ -89,7 +89,7 @@ pub fn run(kontiki: &Path, below: &Path, print: &mut dyn FnMut(&str)) -> Result<
     ));
     let mut baseline = Vec::new();
     for _ in 0..BASELINE_ROUNDS {
-        baseline.push(cluster.trial(0)?);
+        baseline.push(cluster.time_to_bind_pod(0)?);
     }
     baseline.sort();
     print(&format!(
@@ -97,9 +97,9 @@ pub fn run(kontiki: &Path, below: &Path, print: &mut dyn FnMut(&str)) -> Result<
         ms(baseline[BASELINE_ROUNDS / 2])
     ));
     let goals = "(goal 600 ms, 1,500 ms; etcd's election timeout alone is 1,000 ms)";
-    let kills = cluster.rounds(KILLS, Signal::KILL)?;
+    let kills = cluster.measure_failovers(KILLS, Signal::KILL)?;
     report("SIGKILL of the leader", goals, &kills, print);
-    let terminations = cluster.rounds(TERMINATIONS, Signal::TERM)?;
+    let terminations = cluster.measure_failovers(TERMINATIONS, Signal::TERM)?;
     report(
         "SIGTERM of the leader",
         "(goal 150 ms)",
@@ -141,7 +141,7 @@ fn report(what: &str, goals: &str, rounds: &[FailoverTimes], print: &mut dyn FnM
 /// The running cluster under load.
 struct LoadedCluster {
     masters: Masters,
-    accesses: Vec<Access>,
+    accesses: Vec<ApiClientConfig>,
     accepted_writes: AcceptedWrites,
     trials: usize,
 }
@@ -161,11 +161,11 @@ impl LoadedCluster {
             .block_on(async { tokio::time::sleep(span).await });
     }
 
-    fn rounds(&mut self, count: usize, signal: Signal) -> Result<Vec<FailoverTimes>> {
-        (0..count).map(|_| self.round(signal)).collect()
+    fn measure_failovers(&mut self, count: usize, signal: Signal) -> Result<Vec<FailoverTimes>> {
+        (0..count).map(|_| self.measure_failover(signal)).collect()
     }
 
-    fn round(&mut self, signal: Signal) -> Result<FailoverTimes> {
+    fn measure_failover(&mut self, signal: Signal) -> Result<FailoverTimes> {
         let leader = self.masters.leader(0)?;
         let survivor = (leader + 1) % MASTERS;
         self.sleep(UNDISTURBED_TIME);
@@ -174,19 +174,19 @@ impl LoadedCluster {
         self.masters.signal(leader, signal)?;
         if signal == Signal::KILL {
             // The old leader must be gone, so that only the new leader can accept the next write.
-            self.wait_ended(leader)?;
+            self.wait_for_exit(leader)?;
         }
-        let bound_after = self.trial(survivor)?;
-        self.wait_ended(leader)?;
+        let bound_after = self.time_to_bind_pod(survivor)?;
+        self.wait_for_exit(leader)?;
         self.sleep(LOAD_AFTER_BINDING);
-        let others = self.accepted_at_others(leader);
+        let others = self.write_times_excluding(leader);
         let write_gap = longest_gap(&others, begun).context("no write was accepted")?;
 
         self.masters.restart(leader)?;
         self.masters.wait_ready(leader)?;
         self.masters
-            .wait_members(survivor, "all vote again", |seen| {
-                seen.len() == MASTERS && seen.iter().all(MemberStatus::votes)
+            .wait_members(survivor, "all vote again", |members| {
+                members.len() == MASTERS && members.iter().all(MemberStatus::is_caught_up_voter)
             })?;
         Ok(FailoverTimes {
             write_gap,
@@ -195,9 +195,9 @@ impl LoadedCluster {
     }
 
     /// Waits until a master's process has exited, while the writers keep running.
-    fn wait_ended(&mut self, n: usize) -> Result<()> {
+    fn wait_for_exit(&mut self, n: usize) -> Result<()> {
         let begun = Instant::now();
-        while !self.masters.has_ended(n)? {
+        while !self.masters.has_exited(n)? {
             if begun.elapsed() > DEADLINE {
                 bail!("a master did not exit");
             }
@@ -206,17 +206,19 @@ impl LoadedCluster {
         Ok(())
     }
 
-    fn accepted_at_others(&self, than: usize) -> Vec<Instant> {
+    fn write_times_excluding(&self, excluded_master: usize) -> Vec<Instant> {
         let accepted_writes = self.accepted_writes.lock();
-        let others = accepted_writes.iter().filter(|a| a.master != than);
+        let others = accepted_writes
+            .iter()
+            .filter(|a| a.master != excluded_master);
         others.map(|a| a.at).collect()
     }
 
     /// Creates a Deployment at a master; returns the time from its acceptance until its pod was bound.
-    fn trial(&mut self, at: usize) -> Result<Duration> {
+    fn time_to_bind_pod(&mut self, master: usize) -> Result<Duration> {
         self.trials += 1;
         let name = format!("trial-{}", self.trials);
-        let access = &self.accesses[at];
+        let access = &self.accesses[master];
         self.masters.runtime().block_on(async {
             tokio::time::timeout(DEADLINE, create_deployment(access, &name))
                 .await
@@ -234,7 +236,12 @@ fn longest_gap(accepted: &[Instant], from: Instant) -> Option<Duration> {
 }
 
 /// Updates one object repeatedly at one master, also after that master has restarted.
-async fn write(access: Access, master: usize, name: String, accepted_writes: AcceptedWrites) {
+async fn write_continuously(
+    access: ApiClientConfig,
+    master: usize,
+    name: String,
+    accepted_writes: AcceptedWrites,
+) {
     let path = format!("{CONFIG_MAPS}/{name}");
     let mut connection = None;
     let mut exists = false;
@@ -250,11 +257,11 @@ async fn write(access: Access, master: usize, name: String, accepted_writes: Acc
             Ok(_) => {
                 exists = true;
                 let at = Instant::now();
-                accepted_writes.lock().push(Accepted { master, at });
+                accepted_writes.lock().push(AcceptedWrite { master, at });
             }
             Err(e) => {
                 exists |= is_conflict(&e);
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
         }
     }
@@ -263,7 +270,7 @@ async fn write(access: Access, master: usize, name: String, accepted_writes: Acc
 /// Sends a request, reusing the connection as long as it works.
 async fn call(
     connection: &mut Option<Connection>,
-    access: &Access,
+    access: &ApiClientConfig,
     method: &str,
     path: &str,
     body: &Value,
@@ -287,7 +294,7 @@ fn is_conflict(e: &anyhow::Error) -> bool {
     e.to_string().contains(": 409 ")
 }
 
-async fn create_deployment(access: &Access, name: &str) -> Result<Duration> {
+async fn create_deployment(access: &ApiClientConfig, name: &str) -> Result<Duration> {
     let labels = json!({"trial": name});
     // The pods' node has no kubelet, so it gets taints after a while.
     let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": {
@@ -299,7 +306,7 @@ async fn create_deployment(access: &Access, name: &str) -> Result<Duration> {
         match call(&mut connection, access, "POST", path, &deployment).await {
             Ok(_) => break,
             Err(e) if is_conflict(&e) => break,
-            Err(_) => tokio::time::sleep(RETRY).await,
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }
     let accepted = Instant::now();
@@ -314,15 +321,15 @@ async fn create_deployment(access: &Access, name: &str) -> Result<Duration> {
                 return Ok(accepted.elapsed());
             }
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// A Node for the trials' pods, without a kubelet.
-async fn make_node(access: &Access) -> Result<()> {
-    let room = json!({"cpu": "64", "memory": "256Gi", "pods": "1000"});
+async fn create_node(access: &ApiClientConfig) -> Result<()> {
+    let capacity = json!({"cpu": "64", "memory": "256Gi", "pods": "1000"});
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "trials"},
-        "status": {"capacity": room, "allocatable": room, "conditions": [{"type": "Ready", "status": "True"}]}});
+        "status": {"capacity": capacity, "allocatable": capacity, "conditions": [{"type": "Ready", "status": "True"}]}});
     let mut connection = access.connect().await?;
     let created = connection
         .call("POST", "/api/v1/nodes", Bytes::from(node.to_string()))

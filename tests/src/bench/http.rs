@@ -17,7 +17,7 @@ use serde_json::Value;
 
 /// The server's address and the client's credentials, from an admin kubeconfig.
 #[derive(Clone, Debug)]
-pub struct Access {
+pub struct ApiClientConfig {
     /// Where the server listens.
     pub address: SocketAddr,
     /// The cluster's CA.
@@ -27,12 +27,12 @@ pub struct Access {
     accept: &'static str,
 }
 
-impl Access {
+impl ApiClientConfig {
     /// Reads a kubeconfig with embedded credentials.
     ///
     /// # Errors
     /// The file is not a valid kubeconfig.
-    pub fn from_kubeconfig(path: &std::path::Path) -> Result<Access> {
+    pub fn from_kubeconfig(path: &std::path::Path) -> Result<ApiClientConfig> {
         let config: Value = serde_yaml_ng::from_str(&std::fs::read_to_string(path)?)?;
         let text = |p: &str| -> Result<String> {
             let data = config
@@ -57,15 +57,15 @@ impl Access {
             .trim_start_matches("https://")
             .trim_end_matches('/')
             .parse()?;
-        Access::new(address, &ca, &identity)
+        ApiClientConfig::new(address, &ca, &identity)
     }
 
     /// Access with a client certificate.
     ///
     /// # Errors
     /// A certificate or the key is not usable.
-    pub fn new(address: SocketAddr, ca_pem: &str, identity: &Identity) -> Result<Access> {
-        Ok(Access {
+    pub fn new(address: SocketAddr, ca_pem: &str, identity: &Identity) -> Result<ApiClientConfig> {
+        Ok(ApiClientConfig {
             address,
             ca_pem: ca_pem.to_owned(),
             tls: Arc::new(kontiki_pki::tls::client(ca_pem, Some(identity), &["h2"])?),
@@ -78,8 +78,8 @@ impl Access {
     ///
     /// # Errors
     /// The token cannot be sent in a header.
-    pub fn with_token(&self, token: &str) -> Result<Access> {
-        Ok(Access {
+    pub fn with_token(&self, token: &str) -> Result<ApiClientConfig> {
+        Ok(ApiClientConfig {
             tls: Arc::new(kontiki_pki::tls::client(&self.ca_pem, None, &["h2"])?),
             authorization: Some(format!("Bearer {token}").parse()?),
             ..self.clone()
@@ -87,16 +87,16 @@ impl Access {
     }
 
     /// A copy that requests responses of this media type.
-    pub fn accepting(&self, accept: &'static str) -> Access {
-        Access {
+    pub fn with_accept(&self, accept: &'static str) -> ApiClientConfig {
+        ApiClientConfig {
             accept,
             ..self.clone()
         }
     }
 
     /// A copy that connects to another master.
-    pub fn at(&self, address: SocketAddr) -> Access {
-        Access {
+    pub fn with_address(&self, address: SocketAddr) -> ApiClientConfig {
+        ApiClientConfig {
             address,
             ..self.clone()
         }
@@ -149,7 +149,7 @@ impl Connection {
     ///
     /// # Errors
     /// The connection broke, or the status is not a success.
-    pub async fn open(
+    pub async fn send_streaming(
         &mut self,
         method: &str,
         path: &str,
@@ -187,7 +187,7 @@ impl Connection {
     /// The connection broke, or the status is not a success.
     pub async fn call(&mut self, method: &str, path: &str, body: Bytes) -> Result<Bytes> {
         Ok(self
-            .open(method, path, body)
+            .send_streaming(method, path, body)
             .await?
             .into_body()
             .collect()

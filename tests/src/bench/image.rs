@@ -22,7 +22,7 @@ const WORKER: &str = "192.0.2.11";
 /// The image cannot be built or does not boot.
 #[allow(clippy::disallowed_methods, reason = "being idle takes time")]
 pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
-    let image = node_vm::release_image(kontiki)?;
+    let image = node_vm::build_release_image(kontiki)?;
     let size = std::fs::metadata(&image.qcow2)?.len();
     print(&format!(
         "The node image: {} MB as qcow2 (goal 150). Machines of one processor and {MEMORY_MIB} MiB:",
@@ -34,19 +34,19 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     );
     let kubeconfig = cluster.kubeconfig();
     let start = |number: u8, document: &str| -> Result<_> {
-        let own = format!(
+        let node_config = format!(
             "disks: {{state: /dev/vdb}}\nnetwork: {{links: [{{addresses: [192.0.2.{number}/24], name: eth0}}]}}"
         );
-        let node = lan.node(number, &cluster.config(document, &own)?)?;
+        let node = lan.create_vm(number, &cluster.machine_config(document, &node_config)?)?;
         let started = Instant::now();
         let mut machine = node.start(&image, DEADLINE)?;
         if document == "master.yaml" {
-            let begin = cluster.bootstrap("192.0.2.1");
-            let begin = [
-                &begin.each_ref().map(String::as_str)[..],
+            let bootstrap_args = cluster.bootstrap_args("192.0.2.1");
+            let bootstrap_args = [
+                &bootstrap_args.each_ref().map(String::as_str)[..],
                 &["--kubeconfig", &kubeconfig],
             ];
-            lan.run_until(DEADLINE, kontiki, &begin.concat(), |_| true)?;
+            lan.run_until(DEADLINE, kontiki, &bootstrap_args.concat(), |_| true)?;
         }
         node_vm::wait_until_ready(&mut machine, |_| ())?;
         Ok((node, started.elapsed(), machine))
@@ -57,7 +57,7 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     print(&line("worker", took, cpu_time(worker.pid())?));
 
     std::thread::sleep(IDLE);
-    let ask = [
+    let status_args = [
         "machine",
         "status",
         "--nodes",
@@ -65,18 +65,18 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
         "--kubeconfig",
         &kubeconfig,
     ];
-    let status = lan.run(kontiki, &ask)?;
+    let status = lan.run(kontiki, &status_args)?;
     let memory = status.lines().find(|l| l.starts_with("memory "));
     let numbers = memory.context("the machine status has no memory line")?;
     let numbers: Vec<u32> = numbers.split(' ').filter_map(|w| w.parse().ok()).collect();
-    let &[_available, all, in_use] = &numbers[..] else {
+    let &[_available, total, in_use] = &numbers[..] else {
         bail!("{status}");
     };
     // The memory that the guest does not report as its total is used by the kernel.
-    let used = MEMORY_MIB - all + in_use;
+    let used = MEMORY_MIB - total + in_use;
     print(&format!(
         "  idle worker: {used} MiB in use, {} of them by the kernel for itself (goal 150)",
-        MEMORY_MIB - all
+        MEMORY_MIB - total
     ));
     Ok(())
 }

@@ -2,7 +2,7 @@
 //! the output is the worker's `kontiki` process, which contains the kubelet.
 
 mod cluster;
-mod runtime_alone;
+mod containerd_baseline;
 
 use std::io::{BufWriter, Write};
 use std::path::Path;
@@ -55,10 +55,10 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     executor.block_on(async {
         let cluster = BenchCluster::connect(&master).await?;
         let runtime = Runtime::new(&worker.path("run/containerd.sock"));
-        starts(&cluster, &worker, &runtime, print).await?;
-        exec(&cluster, &runtime, print).await?;
-        logs(&cluster, &master, &worker, print).await?;
-        idle(&cluster, &worker, print).await
+        measure_pod_starts(&cluster, &worker, &runtime, print).await?;
+        measure_exec(&cluster, &runtime, print).await?;
+        measure_logs(&cluster, &master, &worker, print).await?;
+        measure_idle(&cluster, &worker, print).await
     })
 }
 
@@ -68,43 +68,44 @@ fn percentile_ms(times: &mut [Duration], percent: usize) -> u128 {
     times[(times.len() * percent).div_ceil(100) - 1].as_millis()
 }
 
-async fn starts(
+async fn measure_pod_starts(
     cluster: &BenchCluster,
     worker: &TestWorker,
     runtime: &Runtime,
     print: &mut dyn FnMut(&str),
 ) -> Result<()> {
     // The first pod also sets up the node's network.
-    cluster.start(&[pod("first")]).await?;
+    cluster.start_pods(&[pod("first")]).await?;
     // The kubelet is paused, because it would remove sandboxes that do not belong to its pods.
     process::signal(worker.pid()?, Signal::STOP)?;
-    let alone = runtime_alone::measure(runtime, worker, SAMPLES, PODS_AT_ONCE).await;
+    let containerd_times =
+        containerd_baseline::measure(runtime, worker, SAMPLES, PODS_AT_ONCE).await;
     process::signal(worker.pid()?, Signal::CONT)?;
-    let (mut one_alone, mut many_alone) = alone?;
+    let (mut sequential_containerd, mut concurrent_containerd) = containerd_times?;
 
     let (mut one, mut claimed) = (Vec::new(), Vec::new());
     for n in 0..SAMPLES {
-        one.extend(cluster.start(&[pod(&format!("one-{n}"))]).await?);
+        one.extend(cluster.start_pods(&[pod(&format!("one-{n}"))]).await?);
         let name = format!("claim-{n}");
         let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
         let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec});
-        let mut user = pod(&name);
-        user["spec"]["volumes"] =
+        let mut pod_with_claim = pod(&name);
+        pod_with_claim["spec"]["volumes"] =
             json!([{"name": "v", "persistentVolumeClaim": {"claimName": name}}]);
-        user["spec"]["containers"][0]["volumeMounts"] =
+        pod_with_claim["spec"]["containers"][0]["volumeMounts"] =
             json!([{"name": "v", "mountPath": "/data"}]);
         let begun = Instant::now();
         cluster
             .client
             .create(known::persistentvolumeclaims(), "default", &claim)
             .await?;
-        cluster.start(&[user]).await?;
+        cluster.start_pods(&[pod_with_claim]).await?;
         claimed.push(begun.elapsed());
     }
     let one = percentile_ms(&mut one, 50);
     print(&format!(
         "one pod, created to Ready: {one} ms; containerd alone {} ms (goal: 400 ms more)",
-        percentile_ms(&mut one_alone, 50)
+        percentile_ms(&mut sequential_containerd, 50)
     ));
     print(&format!(
         "a pod with a new claim, created to Ready: {} ms, without the claim {one} ms (goal: 300 ms more)",
@@ -115,20 +116,20 @@ async fn starts(
         .map(|n| pod(&format!("many-{n}")))
         .collect();
     let cpu = process::cpu_time(worker.pid()?)?;
-    let mut many = cluster.start(&pods).await?;
+    let mut many = cluster.start_pods(&pods).await?;
     let cpu = process::cpu_time(worker.pid()?)?.saturating_sub(cpu);
     print(&format!(
         "{PODS_AT_ONCE} pods at once, created to Ready: p50 {} ms, p99 {} ms; containerd alone {} and {} ms (goal: 400 and 1,000 ms more); {} ms of the agent's CPU in all",
         percentile_ms(&mut many, 50),
         percentile_ms(&mut many, 99),
-        percentile_ms(&mut many_alone, 50),
-        percentile_ms(&mut many_alone, 99),
+        percentile_ms(&mut concurrent_containerd, 50),
+        percentile_ms(&mut concurrent_containerd, 99),
         cpu.as_millis()
     ));
     Ok(())
 }
 
-async fn exec(
+async fn measure_exec(
     cluster: &BenchCluster,
     runtime: &Runtime,
     print: &mut dyn FnMut(&str),
@@ -141,40 +142,41 @@ async fn exec(
     let id = id
         .context("the pod has no container id")?
         .trim_start_matches("containerd://");
-    let (mut whole, mut alone) = (Vec::new(), Vec::new());
+    let (mut through_api, mut through_cri) = (Vec::new(), Vec::new());
     for _ in 0..EXECS {
         let begun = Instant::now();
         cluster.exec("first", "true").await?;
-        whole.push(begun.elapsed());
+        through_api.push(begun.elapsed());
         let begun = Instant::now();
         runtime
             .exec_sync(id, &["true".to_owned()], Duration::from_secs(30))
             .await?;
-        alone.push(begun.elapsed());
+        through_cri.push(begun.elapsed());
     }
     print(&format!(
         "exec of `true` through the API server: {} ms (goal 50); containerd alone {} ms",
-        percentile_ms(&mut whole, 50),
-        percentile_ms(&mut alone, 50)
+        percentile_ms(&mut through_api, 50),
+        percentile_ms(&mut through_cri, 50)
     ));
     Ok(())
 }
 
-async fn logs(
+async fn measure_logs(
     cluster: &BenchCluster,
     master: &TestMaster,
     worker: &TestWorker,
     print: &mut dyn FnMut(&str),
 ) -> Result<()> {
     // The container exits, because the log of a running container would be rotated.
-    let mut ended = pod("logs");
-    ended["spec"]["restartPolicy"] = "Never".into();
-    ended["spec"]["containers"][0]["command"] = json!(["true"]);
-    cluster.start(&[ended]).await?;
-    let ended: serde_json::Value = cluster.client.get(known::pods(), "default", "logs").await?;
+    let mut completed_pod = pod("logs");
+    completed_pod["spec"]["restartPolicy"] = "Never".into();
+    completed_pod["spec"]["containers"][0]["command"] = json!(["true"]);
+    cluster.start_pods(&[completed_pod]).await?;
+    let completed_pod: serde_json::Value =
+        cluster.client.get(known::pods(), "default", "logs").await?;
     let path = worker.path(&format!(
         "pods/default_logs_{}/c/0.log",
-        kontiki_api::object::uid(&ended)
+        kontiki_api::object::uid(&completed_pod)
     ));
     let mut file = BufWriter::new(std::fs::File::create(&path)?);
     let text = "x".repeat(LOG_LINE_BYTES - 1);
@@ -216,7 +218,7 @@ async fn logs(
     Ok(std::fs::remove_file(path)?)
 }
 
-async fn idle(
+async fn measure_idle(
     cluster: &BenchCluster,
     worker: &TestWorker,
     print: &mut dyn FnMut(&str),
@@ -225,7 +227,7 @@ async fn idle(
     let pods: Vec<_> = (running..IDLE_PODS)
         .map(|n| pod(&format!("idle-{n}")))
         .collect();
-    cluster.start(&pods).await?;
+    cluster.start_pods(&pods).await?;
     let pid = worker.pid()?;
     let (cpu, begun) = (process::cpu_time(pid)?, Instant::now());
     tokio::time::sleep(IDLE_SPAN).await;

@@ -18,7 +18,7 @@ pub const VALUE_BYTES: usize = 256;
 /// Number of keys that the writers cycle through.
 pub const KEYS: u64 = 100_000;
 /// Delay before a failed operation is tried again.
-const RETRY: Duration = Duration::from_millis(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Warm-up before a measurement.
 const WARM_UP: Duration = Duration::from_secs(2);
 
@@ -49,7 +49,7 @@ pub enum LoadRequest {
 
 /// Counts of the workers' operations.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Sample {
+pub struct LoadCounts {
     operations: u64,
     /// The histogram of latencies; see [`bucket`].
     buckets: Vec<u64>,
@@ -60,9 +60,9 @@ pub struct Sample {
 }
 
 /// Latencies up to this many microseconds have one bucket each; above it, each power of two has
-/// [`PER_OCTAVE`] buckets.
+/// [`BUCKETS_PER_DOUBLING`] buckets.
 const EXACT_US: u64 = 16;
-const PER_OCTAVE: u64 = 8;
+const BUCKETS_PER_DOUBLING: u64 = 8;
 const BUCKETS: usize = 256;
 
 /// The bucket of a latency in microseconds.
@@ -71,23 +71,26 @@ fn bucket(us: u64) -> usize {
         return usize::try_from(us).unwrap_or(0);
     }
     let exponent = u64::from(us.ilog2());
-    let step = (us >> (exponent - 3)) & (PER_OCTAVE - 1);
-    let at = EXACT_US + (exponent - 4) * PER_OCTAVE + step;
-    usize::try_from(at).map_or(BUCKETS - 1, |at| at.min(BUCKETS - 1))
+    let step = (us >> (exponent - 3)) & (BUCKETS_PER_DOUBLING - 1);
+    let index = EXACT_US + (exponent - 4) * BUCKETS_PER_DOUBLING + step;
+    usize::try_from(index).map_or(BUCKETS - 1, |index| index.min(BUCKETS - 1))
 }
 
 /// The smallest latency of a bucket, in microseconds.
-fn bucket_start(at: usize) -> u64 {
-    let at = at as u64;
-    if at < EXACT_US {
-        return at;
+fn bucket_start(index: usize) -> u64 {
+    let index = index as u64;
+    if index < EXACT_US {
+        return index;
     }
-    let (octave, step) = ((at - EXACT_US) / PER_OCTAVE, (at - EXACT_US) % PER_OCTAVE);
-    (PER_OCTAVE + step) << (octave + 1)
+    let (octave, step) = (
+        (index - EXACT_US) / BUCKETS_PER_DOUBLING,
+        (index - EXACT_US) % BUCKETS_PER_DOUBLING,
+    );
+    (BUCKETS_PER_DOUBLING + step) << (octave + 1)
 }
 
-impl Sample {
-    fn since(mut self, before: &Sample) -> Sample {
+impl LoadCounts {
+    fn since(mut self, before: &LoadCounts) -> LoadCounts {
         self.operations -= before.operations;
         self.failed -= before.failed;
         for (now, then) in self.buckets.iter_mut().zip(&before.buckets) {
@@ -97,11 +100,11 @@ impl Sample {
     }
 
     /// Operations per second since a sample that was taken `span` earlier.
-    pub fn rate_since(&self, before: &Sample, span: Duration) -> f64 {
+    pub fn rate_since(&self, before: &LoadCounts, span: Duration) -> f64 {
         (self.operations - before.operations) as f64 / span.as_secs_f64()
     }
 
-    fn add(&mut self, other: &Sample) {
+    fn add(&mut self, other: &LoadCounts) {
         self.operations += other.operations;
         self.failed += other.failed;
         self.error = other.error.clone().or(self.error.take());
@@ -163,7 +166,7 @@ impl Workers {
                     if let Err(e) = operation().await {
                         *counters.error.lock() = Some(format!("{e:#}"));
                         counters.failed.fetch_add(1, Ordering::Relaxed);
-                        tokio::time::sleep(RETRY).await;
+                        tokio::time::sleep(RETRY_INTERVAL).await;
                         continue;
                     }
                     let took = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -174,10 +177,10 @@ impl Workers {
         Workers { counters, tasks }
     }
 
-    fn sample(&self) -> Sample {
+    fn sample(&self) -> LoadCounts {
         let count = |b: &AtomicU64| b.load(Ordering::Relaxed);
         let buckets: Vec<u64> = self.counters.buckets.iter().map(count).collect();
-        Sample {
+        LoadCounts {
             operations: buckets.iter().sum(),
             buckets,
             failed: self.counters.failed.load(Ordering::Relaxed),
@@ -219,7 +222,7 @@ impl Workers {
 ///
 /// # Errors
 /// The child has ended, or no workers run in it.
-pub fn sample(child: &mut Child) -> Result<Sample> {
+pub fn sample(child: &mut Child) -> Result<LoadCounts> {
     request_load(child, LoadRequest::Sample)
 }
 
@@ -256,7 +259,7 @@ pub struct Measurement {
     /// The 99th percentile of the latencies.
     pub p99: Duration,
     /// CPU time per operation of all processes, the load generators included.
-    pub cpu: Duration,
+    pub cpu_per_operation: Duration,
     /// CPU time per operation without the load generators.
     pub cpu_without_load_generators: Duration,
     /// Number of failed operations, and the error of the last one.
@@ -267,25 +270,29 @@ pub struct Measurement {
 ///
 /// # Errors
 /// A child has ended, or no operation succeeded.
-pub fn count(children: &mut [&mut Child], others: &[u32], span: Duration) -> Result<Measurement> {
+pub fn measure_running(
+    children: &mut [&mut Child],
+    others: &[u32],
+    span: Duration,
+) -> Result<Measurement> {
     let used = |pids: &[u32]| {
         let each = pids.iter().map(|pid| process::cpu_time(*pid));
         each.sum::<Result<Duration>>()
     };
-    let loading: Vec<u32> = children.iter().map(|c| c.pid()).collect();
+    let generator_pids: Vec<u32> = children.iter().map(|c| c.pid()).collect();
     let samples = |children: &mut [&mut Child]| {
         let each = children.iter_mut().map(|c| sample(c));
-        each.collect::<Result<Vec<Sample>>>()
+        each.collect::<Result<Vec<LoadCounts>>>()
     };
-    let (cpu, cpu_without_load_generators) = (used(&loading)?, used(others)?);
+    let (cpu, cpu_without_load_generators) = (used(&generator_pids)?, used(others)?);
     let begun = Instant::now();
     let before = samples(children)?;
     sleep(span);
     let after = samples(children)?;
     let seconds = begun.elapsed().as_secs_f64();
     let cpu_without_load_generators = used(others)?.saturating_sub(cpu_without_load_generators);
-    let cpu = used(&loading)?.saturating_sub(cpu) + cpu_without_load_generators;
-    let mut all = Sample::default();
+    let cpu = used(&generator_pids)?.saturating_sub(cpu) + cpu_without_load_generators;
+    let mut all = LoadCounts::default();
     for (after, before) in after.into_iter().zip(&before) {
         all.add(&after.since(before));
     }
@@ -300,7 +307,7 @@ pub fn count(children: &mut [&mut Child], others: &[u32], span: Duration) -> Res
         rate: all.operations as f64 / seconds,
         p50: all.quantile(0.5),
         p99: all.quantile(0.99),
-        cpu: each(cpu),
+        cpu_per_operation: each(cpu),
         cpu_without_load_generators: each(cpu_without_load_generators),
         failures: (all.failed > 0)
             .then(|| format!("{} failed: {}", all.failed, all.error.unwrap_or_default())),
@@ -317,19 +324,19 @@ pub fn measure(
     work: LoadOperation,
     span: Duration,
 ) -> Result<Measurement> {
-    let mut loading: Vec<&mut Child> = Vec::new();
+    let mut generators: Vec<&mut Child> = Vec::new();
     for (child, workers) in children {
         if *workers > 0 {
             start(child, work, *workers)?;
-            loading.push(child);
+            generators.push(child);
         }
     }
     sleep(WARM_UP);
-    let figures = count(&mut loading, others, span)?;
-    for child in loading {
+    let measurement = measure_running(&mut generators, others, span)?;
+    for child in generators {
         stop(child)?;
     }
-    Ok(figures)
+    Ok(measurement)
 }
 
 /// Sleeps; the load runs meanwhile.
@@ -341,7 +348,7 @@ pub fn sleep(span: Duration) {
 }
 
 /// A value that does not compress, different for each seed.
-pub fn value(seed: u64, bytes: usize) -> bytes::Bytes {
+pub fn incompressible_value(seed: u64, bytes: usize) -> bytes::Bytes {
     let mut state = seed.wrapping_add(1);
     let mut value = Vec::with_capacity(bytes + 8);
     while value.len() < bytes {
@@ -371,7 +378,7 @@ mod tests {
     #[test]
     fn quantiles_are_of_the_operations_between_two_samples() {
         let sample = |counts: &[(u64, u64)]| {
-            let mut s = Sample::default();
+            let mut s = LoadCounts::default();
             s.buckets.resize(BUCKETS, 0);
             for (us, count) in counts {
                 s.buckets[bucket(*us)] += count;
@@ -381,7 +388,7 @@ mod tests {
         };
         let before = sample(&[(1_000, 500)]);
         let after = sample(&[(1_000, 500), (8, 98), (2_048, 2)]);
-        let mut all = Sample::default();
+        let mut all = LoadCounts::default();
         all.add(&after.since(&before));
         assert_eq!(all.operations, 100);
         assert_eq!(all.quantile(0.5), Duration::from_micros(8));

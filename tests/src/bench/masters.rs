@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use tokio::runtime::Runtime;
 
-use super::http::Access;
+use super::http::ApiClientConfig;
 use crate::{host, process};
 
 const API_PORT: u16 = 6443;
@@ -21,7 +21,7 @@ const DEADLINE: Duration = Duration::from_secs(90);
 /// The interval between two checks of a condition, which is the resolution of the measured time.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time limit of one check.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member that lags by fewer entries counts as caught up; under load there is always some lag.
 const CAUGHT_UP_ENTRIES: u64 = 100;
 
@@ -43,13 +43,13 @@ pub struct MemberStatus {
 
 impl MemberStatus {
     /// Whether its log is up to date with the leader's.
-    pub fn caught_up(&self) -> bool {
+    pub fn is_caught_up(&self) -> bool {
         self.healthy && self.lag_entries.is_some_and(|l| l <= CAUGHT_UP_ENTRIES)
     }
 
     /// Whether the member votes, and has caught up.
-    pub fn votes(&self) -> bool {
-        self.role == "voter" && self.caught_up()
+    pub fn is_caught_up_voter(&self) -> bool {
+        self.role == "voter" && self.is_caught_up()
     }
 }
 
@@ -85,10 +85,10 @@ impl Masters {
     ///
     /// # Errors
     /// The master does not become ready; the message has the end of its log.
-    pub fn start(program: &Path, below: &Path) -> Result<Masters> {
+    pub fn start(program: &Path, parent_dir: &Path) -> Result<Masters> {
         let dir = tempfile::Builder::new()
             .prefix("kontiki-bench-")
-            .tempdir_in(below)?;
+            .tempdir_in(parent_dir)?;
         let mut masters = Masters {
             processes: Vec::new(),
             runtime: tokio::runtime::Builder::new_current_thread()
@@ -120,9 +120,10 @@ impl Masters {
     ///
     /// # Errors
     /// The first master has not written its kubeconfig yet.
-    pub fn access(&self, n: usize) -> Result<Access> {
+    pub fn client_config(&self, n: usize) -> Result<ApiClientConfig> {
         let path = self.path(0, "config").join("admin.kubeconfig");
-        Ok(Access::from_kubeconfig(&path)?.at(SocketAddr::new(address(n).into(), API_PORT)))
+        Ok(ApiClientConfig::from_kubeconfig(&path)?
+            .with_address(SocketAddr::new(address(n).into(), API_PORT)))
     }
 
     /// Starts a joining master without waiting, and returns its number.
@@ -142,7 +143,7 @@ impl Masters {
             "--token",
             token,
             "--discovery-token-ca-cert-hash",
-            &kontiki_pki::ca::pin(&self.access(0)?.ca_pem)?,
+            &kontiki_pki::ca::public_key_pin(&self.client_config(0)?.ca_pem)?,
         ]
         .map(str::to_owned);
         let process = self.spawn(n, &args)?;
@@ -157,7 +158,7 @@ impl Masters {
     ///
     /// # Errors
     /// The first master fails to create it.
-    pub fn token(&self) -> Result<String> {
+    pub fn create_join_token(&self) -> Result<String> {
         let config = self.path(0, "config").display().to_string();
         let args = [
             "token",
@@ -176,13 +177,13 @@ impl Masters {
     ///
     /// # Errors
     /// The masters do not form a cluster.
-    pub fn grow(&mut self, count: usize) -> Result<()> {
+    pub fn grow_to(&mut self, count: usize) -> Result<()> {
         while self.processes.len() < count {
-            let n = self.join(&self.token()?)?;
+            let n = self.join(&self.create_join_token()?)?;
             self.wait_ready(n)?;
         }
         self.wait_members(0, "all vote", |seen| {
-            seen.len() == count && seen.iter().all(MemberStatus::votes)
+            seen.len() == count && seen.iter().all(MemberStatus::is_caught_up_voter)
         })
     }
 
@@ -207,7 +208,7 @@ impl Masters {
     ///
     /// # Errors
     /// The status of the process cannot be read.
-    pub fn has_ended(&mut self, n: usize) -> Result<bool> {
+    pub fn has_exited(&mut self, n: usize) -> Result<bool> {
         Ok(self.processes[n].process.try_wait()?.is_some())
     }
 
@@ -215,8 +216,10 @@ impl Masters {
     ///
     /// # Errors
     /// That master knows no leader.
-    pub fn leader(&self, asked: usize) -> Result<usize> {
-        let seen = self.runtime.block_on(members(&self.access(asked)?))?;
+    pub fn leader(&self, queried: usize) -> Result<usize> {
+        let seen = self
+            .runtime
+            .block_on(members(&self.client_config(queried)?))?;
         let leader = seen
             .iter()
             .find(|m| m.leader)
@@ -231,15 +234,15 @@ impl Masters {
     /// The deadline passes.
     pub fn wait_members(
         &mut self,
-        asked: usize,
+        queried: usize,
         what: &str,
-        good: impl Fn(&[MemberStatus]) -> bool,
+        condition: impl Fn(&[MemberStatus]) -> bool,
     ) -> Result<()> {
-        let access = self.access(asked)?;
+        let access = self.client_config(queried)?;
         let begun = Instant::now();
         loop {
             let seen = self.runtime.block_on(members(&access));
-            if seen.as_ref().is_ok_and(|seen| good(seen)) {
+            if seen.as_ref().is_ok_and(|seen| condition(seen)) {
                 return Ok(());
             }
             self.check_running()?;
@@ -258,7 +261,7 @@ impl Masters {
         let begun = Instant::now();
         loop {
             // A new master writes its kubeconfig when it starts to serve.
-            let ready = match self.access(n) {
+            let ready = match self.client_config(n) {
                 Ok(access) => self.runtime.block_on(get(&access, "/readyz")).map(drop),
                 Err(e) => Err(e),
             };
@@ -324,13 +327,13 @@ fn address(n: usize) -> Ipv4Addr {
 ///
 /// # Errors
 /// The request fails.
-pub async fn members(access: &Access) -> Result<Vec<MemberStatus>> {
+pub async fn members(access: &ApiClientConfig) -> Result<Vec<MemberStatus>> {
     let body = get(access, "/kontiki/v1/members").await?;
     Ok(serde_json::from_slice::<MemberList>(&body)?.members)
 }
 
 /// A GET over a new connection.
-async fn get(access: &Access, path: &str) -> Result<Bytes> {
+async fn get(access: &ApiClientConfig, path: &str) -> Result<Bytes> {
     let answer = async {
         access
             .connect()
@@ -338,7 +341,7 @@ async fn get(access: &Access, path: &str) -> Result<Bytes> {
             .call("GET", path, Bytes::new())
             .await
     };
-    tokio::time::timeout(ANSWER_DEADLINE, answer)
+    tokio::time::timeout(REQUEST_TIMEOUT, answer)
         .await
         .context("no answer in time")?
 }

@@ -48,7 +48,7 @@ fn put_policy(api: &FakeApi, pod: &str, group: &str, ports: &[u16]) {
     );
 }
 
-fn cluster() -> FakeApi {
+fn fake_api_with_policies() -> FakeApi {
     let api = FakeApi::default();
     api.put(
         known::nodes(),
@@ -75,8 +75,8 @@ fn cluster() -> FakeApi {
 }
 
 /// Whether a packet of a new flow from the client arrives at this port of the server within its read timeout.
-fn arrives(client: &NetworkNamespace, server: &UdpSocket) -> Result<bool> {
-    let socket = client.inside(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?;
+fn packet_arrives(client: &NetworkNamespace, server: &UdpSocket) -> Result<bool> {
+    let socket = client.run_inside(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?;
     socket.send_to(b"x", (member_ip(1), server.local_addr()?.port()))?;
     Ok(server.recv(&mut [0]).is_ok())
 }
@@ -87,7 +87,7 @@ fn change_policy(
     pods: &[NetworkNamespace],
 ) -> Result<(Vec<Duration>, usize, usize)> {
     let listen = |port: u16, timeout| -> Result<UdpSocket> {
-        let socket = pods[1].inside(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)))?;
+        let socket = pods[1].run_inside(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)))?;
         socket.set_read_timeout(Some(timeout))?;
         Ok(socket)
     };
@@ -95,13 +95,16 @@ fn change_policy(
     let (mut times, mut sent, mut lost) = (Vec::new(), 0, 0);
     for port in ALLOWED_PORT + 1..=ALLOWED_PORT + CHANGES {
         let server = listen(port, PROBE_INTERVAL)?;
-        ensure!(!arrives(&pods[0], &server)?, "a denied packet has arrived");
+        ensure!(
+            !packet_arrives(&pods[0], &server)?,
+            "a denied packet has arrived"
+        );
         let start = Instant::now();
         put_policy(api, "server", "client", &[ALLOWED_PORT, port]);
         loop {
             sent += 1;
-            lost += usize::from(!arrives(&pods[0], &allowed)?);
-            if arrives(&pods[0], &server)? {
+            lost += usize::from(!packet_arrives(&pods[0], &allowed)?);
+            if packet_arrives(&pods[0], &server)? {
                 break;
             }
             ensure!(start.elapsed() < DEADLINE, "a change has no effect");
@@ -116,14 +119,17 @@ fn change_policy(
 /// # Errors
 /// A policy has no effect. Namespaces need root.
 pub fn run(print: &mut dyn FnMut(&str)) -> Result<()> {
-    let (api, node) = (cluster(), BridgedHost::new(&["client", "server"]));
+    let (api, node) = (
+        fake_api_with_policies(),
+        BridgedHost::new(&["client", "server"]),
+    );
     let pods = node.members;
     let (mut times, sent, lost) = node.host.block_on(|| async move {
         let tasks = Tasks::default();
         let nft: Arc<dyn Nft> = Arc::new(NftProgram::open());
         let policies =
             NetworkPolicies::start(NetworkPolicyConfig::new("n1"), &api.api(), &nft, &tasks);
-        policies.synced().await;
+        policies.wait_until_enforced().await;
         let measured = tokio::task::spawn_blocking(move || change_policy(&api, &pods)).await;
         tasks.stop().await;
         measured?

@@ -14,7 +14,7 @@ use crate::{process, wait};
 
 /// The wait between starting the sample and the idle measurement, so that startup work has
 /// finished.
-const START_WORK_TIME: Duration = Duration::from_secs(20);
+const DELAY_BEFORE_IDLE: Duration = Duration::from_secs(20);
 /// How long the CPU time of the idle node is counted.
 const IDLE_SPAN: Duration = Duration::from_secs(30);
 const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
@@ -33,18 +33,18 @@ const WEB_IMAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/web-image"
 pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     let image = sample_image()?;
     let host = TestHost::enter()?;
-    let node = TestNode::start(kontiki, Role::Up)?;
+    let node = TestNode::start(kontiki, Role::SingleNode)?;
     print(&format!(
         "start to node Ready, containerd included: {} ms (goal 3,000 ms)",
         node.ready_after.as_millis()
     ));
-    import(&node, &image)?;
+    import_image(&node, &image)?;
     let took = deploy_sample(&node)?;
     print(&format!(
         "kubectl apply to the first answer through the Service: {} ms (goal 2,000 ms)",
         took.as_millis()
     ));
-    std::thread::park_timeout(START_WORK_TIME);
+    std::thread::park_timeout(DELAY_BEFORE_IDLE);
     let (cpu, start) = (process::cpu_time_exact(node.pid())?, Instant::now());
     while let Some(left) = IDLE_SPAN.checked_sub(start.elapsed()) {
         std::thread::park_timeout(left);
@@ -73,7 +73,7 @@ pub fn sample_image() -> Result<String> {
 ///
 /// # Errors
 /// containerd refuses it.
-pub fn import(node: &TestNode, archive: &str) -> Result<()> {
+pub fn import_image(node: &TestNode, archive: &str) -> Result<()> {
     node.kontiki(&["image", "import", archive]).map(drop)
 }
 

@@ -17,7 +17,7 @@ use serde_json::json;
 /// Rounds for each mode, in turn, so that other load on the machine affects both.
 const ROUNDS: u32 = 4;
 /// Bytes of one write.
-const PIECE_BYTES: usize = 128 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
 const ROUTE_DEADLINE: Duration = Duration::from_secs(10);
 /// `USER_HZ`, the unit of `/proc/stat`.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -96,11 +96,11 @@ impl NodePair {
             nodes: names.map(NetworkNamespace::new),
             pods: names.map(|_| NetworkNamespace::new("pod")),
         };
-        let wire = format!(
+        let add_veth = format!(
             "link add eth0 type veth peer name eth0 netns {}",
             pair.nodes[1].name()
         );
-        pair.nodes[0].ip(&wire);
+        pair.nodes[0].ip(&add_veth);
         let api = FakeApi::default();
         for (i, node) in (1..).zip(&pair.nodes) {
             node.ip(&format!("addr add 192.0.2.{i}/24 dev eth0"));
@@ -119,24 +119,24 @@ impl NodePair {
 
     /// Sends from the first pod to the second for this time.
     fn send(&self, span: Duration) -> Result<Transfer> {
-        let listener = self.pods[1].inside(|| TcpListener::bind("0.0.0.0:7000"))?;
+        let listener = self.pods[1].run_inside(|| TcpListener::bind("0.0.0.0:7000"))?;
         let (sender, received) = std::sync::mpsc::channel();
-        let receiving = self.pods[1].thread(move || {
+        let receiving = self.pods[1].spawn_thread(move || {
             let mut all = 0;
-            let mut piece = vec![0; PIECE_BYTES];
+            let mut chunk = vec![0; CHUNK_BYTES];
             if let Ok((mut stream, _)) = listener.accept() {
-                while let Ok(n @ 1..) = stream.read(&mut piece) {
+                while let Ok(n @ 1..) = stream.read(&mut chunk) {
                     all += n as u64;
                 }
             }
             let _measured = sender.send(all);
         });
         let (start, cpu) = (Instant::now(), cpu_seconds()?);
-        self.pods[0].inside(|| -> Result<()> {
+        self.pods[0].run_inside(|| -> Result<()> {
             let mut stream = TcpStream::connect((pod_ip(2), 7000))?;
-            let piece = vec![0; PIECE_BYTES];
+            let chunk = vec![0; CHUNK_BYTES];
             while start.elapsed() < span {
-                stream.write_all(&piece)?;
+                stream.write_all(&chunk)?;
             }
             Ok(())
         })?;
@@ -165,7 +165,7 @@ fn connect_node(
         mode,
         ..NetworkConfig::new(
             format!("n{number}"),
-            kontiki_network::NetworkFamily::ipv4([192, 0, 2, number].into()).into(),
+            kontiki_network::FamilyAddresses::ipv4([192, 0, 2, number].into()).into(),
         )
     };
     let other = format!("10.244.{}.0/24 via ", 3 - number);

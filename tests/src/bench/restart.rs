@@ -9,7 +9,7 @@ use base64::Engine;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::http::Access;
+use super::http::ApiClientConfig;
 use super::load;
 use super::masters::Masters;
 use crate::host::TestHost;
@@ -30,14 +30,14 @@ const COLLECTION: &str = "/api/v1/namespaces/default/configmaps";
 /// The master does not start, or refuses a request.
 pub fn run(
     kontiki: &Path,
-    below: &Path,
+    parent_dir: &Path,
     megabytes: u64,
     print: &mut dyn FnMut(&str),
 ) -> Result<()> {
     let objects = usize::try_from(megabytes)? * 1_000_000 / VALUE_BYTES;
     let host = TestHost::enter()?;
-    let mut masters = Masters::start(kontiki, below)?;
-    let access = masters.access(0)?;
+    let mut masters = Masters::start(kontiki, parent_dir)?;
+    let access = masters.client_config(0)?;
     let begun = Instant::now();
     masters.runtime().block_on(fill(&access, objects))?;
     print(&format!(
@@ -48,7 +48,7 @@ pub fn run(
     let mut took = Vec::new();
     for _ in 0..ROUNDS {
         masters.signal(0, rustix::process::Signal::KILL)?;
-        while !masters.has_ended(0)? {
+        while !masters.has_exited(0)? {
             std::thread::park_timeout(Duration::from_millis(1));
         }
         let begun = Instant::now();
@@ -77,12 +77,12 @@ fn name(n: usize) -> String {
     format!("fill-{n:06}")
 }
 
-async fn fill(access: &Access, objects: usize) -> Result<()> {
+async fn fill(access: &ApiClientConfig, objects: usize) -> Result<()> {
     let clients = (0..CONNECTIONS).map(|c| async move {
         let mut connection = access.connect().await?;
         for n in (c..objects).step_by(CONNECTIONS) {
             let payload = base64::engine::general_purpose::STANDARD
-                .encode(load::value(n as u64, PAYLOAD_BYTES));
+                .encode(load::incompressible_value(n as u64, PAYLOAD_BYTES));
             let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name(n)}, "data": {"payload": payload}});
             connection
                 .call("POST", COLLECTION, Bytes::from(object.to_string()))

@@ -27,7 +27,7 @@ const JOB_PARALLELISM: u64 = 1000;
 const REPLICAS: u64 = 1000;
 const PODS_PER_NODE: u64 = 30;
 /// The time limit for each 5,000 objects, in multiples of the span (the benchmark's `--seconds`).
-const SPANS_MAX: u32 = 6;
+const TIMEOUT_SPANS: u32 = 6;
 /// The step `limit` ends when the machine has less free memory.
 const AVAILABLE_KIB_MIN: u64 = 2 << 20;
 /// The longest time for which the fake nodes are paused with SIGSTOP. They count as lost after 50 seconds minus the age of their Leases, so
@@ -51,17 +51,17 @@ pub fn run(
     for step in steps {
         type Step = fn(&FakeNodeCluster, Duration, Print<'_>) -> Result<()>;
         let (nodes_default, measure): (u64, Step) = match step.as_str() {
-            "deployment" => (100, deployment),
-            "job" => (100, job),
-            "namespace" => (1, namespace),
-            "cluster" => (1000, large_cluster),
-            "limit" => (5000, limit),
+            "deployment" => (100, measure_deployment),
+            "job" => (100, measure_job),
+            "namespace" => (1, measure_namespace_deletion),
+            "cluster" => (1000, measure_large_cluster),
+            "limit" => (5000, measure_limit),
             other => bail!(
                 "the step {other} is not known; use some of {},limit",
                 STEPS_DEFAULT.join(",")
             ),
         };
-        let cluster = FakeNodeCluster::up(kontiki, nodes.unwrap_or(nodes_default))?;
+        let cluster = FakeNodeCluster::start(kontiki, nodes.unwrap_or(nodes_default))?;
         let (nodes, took) = (cluster.nodes, cluster.ready_after().as_secs_f64());
         print(&format!(
             "{step}: one master, {nodes} fake nodes, ready after {took:.1} s"
@@ -89,19 +89,19 @@ fn start_pods(
         items.filter_map(|d| d.pointer(pointer)?.as_u64()).sum()
     };
     let before = sum(&cluster.get(path)?, "/spec/replicas");
-    let start = cluster.usage()?;
+    let start = cluster.cpu_usage()?;
     for first in (before..before + pods).step_by(usize::try_from(replicas)?) {
         let (name, replicas) = (format!("web-{first}"), replicas.min(before + pods - first));
         let spec = json!({"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template(&name)});
         cluster.create(path, &json!({"metadata": {"name": name}, "spec": spec}))?;
     }
-    let limit = span * SPANS_MAX * u32::try_from(pods.div_ceil(OBJECTS))?;
-    cluster.follow(start, pods, limit, || {
+    let limit = span * TIMEOUT_SPANS * u32::try_from(pods.div_ceil(OBJECTS))?;
+    cluster.wait_for_progress(start, pods, limit, || {
         Ok(sum(&cluster.get(path)?, "/status/readyReplicas").saturating_sub(before))
     })
 }
 
-fn deployment(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+fn measure_deployment(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
     let progress = start_pods(cluster, OBJECTS, OBJECTS, span)?;
     print(&format!(
         "  pods of one Deployment Ready: {progress} (goal 1,000/s)"
@@ -109,16 +109,16 @@ fn deployment(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Re
     Ok(())
 }
 
-fn job(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+fn measure_job(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
     let path = "/apis/batch/v1/namespaces/default/jobs";
     let mut template = template("batch");
     template["spec"]["restartPolicy"] = "Never".into();
     template["spec"]["containers"][0]["command"] = json!(["exit", "0"]);
     let spec =
         json!({"completions": OBJECTS, "parallelism": JOB_PARALLELISM, "template": template});
-    let start = cluster.usage()?;
+    let start = cluster.cpu_usage()?;
     cluster.create(path, &json!({"metadata": {"name": "batch"}, "spec": spec}))?;
-    let progress = cluster.follow(start, OBJECTS, span * SPANS_MAX, || {
+    let progress = cluster.wait_for_progress(start, OBJECTS, span * TIMEOUT_SPANS, || {
         let job = cluster.get(&format!("{path}/batch"))?;
         Ok(job["status"]["succeeded"].as_u64().unwrap_or(0))
     })?;
@@ -128,7 +128,11 @@ fn job(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()
     Ok(())
 }
 
-fn namespace(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+fn measure_namespace_deletion(
+    cluster: &FakeNodeCluster,
+    span: Duration,
+    print: Print<'_>,
+) -> Result<()> {
     const NAMESPACES: &str = "/api/v1/namespaces";
     let path = format!("{NAMESPACES}/full");
     let kinds = ["configmaps", "secrets"];
@@ -137,9 +141,9 @@ fn namespace(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Res
         let object = |n| json!({"metadata": {"name": format!("o-{n}")}, "data": {"key": "AAAA".repeat(250)}});
         cluster.create_all(&format!("{path}/{plural}"), (0..OBJECTS / 2).map(object))?;
     }
-    let start = cluster.usage()?;
+    let start = cluster.cpu_usage()?;
     cluster.delete(&path)?;
-    let progress = cluster.follow(start, OBJECTS, span * SPANS_MAX, || {
+    let progress = cluster.wait_for_progress(start, OBJECTS, span * TIMEOUT_SPANS, || {
         let all = cluster.get(&format!("{NAMESPACES}?fieldSelector=metadata.name%3Dfull"))?;
         if all["items"][0].is_null() {
             return Ok(OBJECTS);
@@ -159,7 +163,12 @@ fn namespace(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Res
 }
 
 /// Adds pods while measuring Lease renewals. Returns whether all pods have become ready.
-fn grow(cluster: &FakeNodeCluster, pods: u64, span: Duration, print: Print<'_>) -> Result<bool> {
+fn add_pods(
+    cluster: &FakeNodeCluster,
+    pods: u64,
+    span: Duration,
+    print: Print<'_>,
+) -> Result<bool> {
     let probe = LeaseProbe::start(cluster)?;
     let progress = start_pods(cluster, pods, REPLICAS, span)?;
     print(&format!("  more pods Ready: {progress}"));
@@ -176,16 +185,19 @@ fn grow(cluster: &FakeNodeCluster, pods: u64, span: Duration, print: Print<'_>) 
 
 /// The share of a core that the master uses in this time, in percent.
 fn master_load(cluster: &FakeNodeCluster, span: Duration) -> Result<f64> {
-    let start = cluster.usage()?;
+    let start = cluster.cpu_usage()?;
     let end = Instant::now() + span;
     while let Some(left) = end.checked_duration_since(Instant::now()) {
         std::thread::park_timeout(left);
     }
-    let used = cluster.usage()?.master.saturating_sub(start.master);
-    Ok(100.0 * used.as_secs_f64() / start.at.elapsed().as_secs_f64())
+    let used = cluster
+        .cpu_usage()?
+        .master_cpu
+        .saturating_sub(start.master_cpu);
+    Ok(100.0 * used.as_secs_f64() / start.sampled_at.elapsed().as_secs_f64())
 }
 
-fn at_rest(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+fn measure_idle(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
     let probe = LeaseProbe::start(cluster)?;
     let load = master_load(cluster, span)?;
     let leases = probe.finish()?;
@@ -195,19 +207,23 @@ fn at_rest(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Resul
     Ok(())
 }
 
-fn large_cluster(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+fn measure_large_cluster(
+    cluster: &FakeNodeCluster,
+    span: Duration,
+    print: Print<'_>,
+) -> Result<()> {
     let third = cluster.nodes * PODS_PER_NODE / 3;
-    if !grow(cluster, third, span, print)? {
+    if !add_pods(cluster, third, span, print)? {
         return Ok(());
     }
-    at_rest(cluster, span, print)?;
+    measure_idle(cluster, span, print)?;
     // With the nodes paused, the remaining load comes from the controllers and the store.
     let load = cluster.with_paused_nodes(|| master_load(cluster, span.min(PAUSE_MAX)))?;
     print(&format!(
         "  with the nodes paused: master {load:.1} % of a core (goal 2 %)"
     ));
-    if grow(cluster, 2 * third, span, print)? {
-        at_rest(cluster, span, print)?;
+    if add_pods(cluster, 2 * third, span, print)? {
+        measure_idle(cluster, span, print)?;
         let (master, _) = cluster.memory_mb()?;
         print(&format!(
             "  with {} pods: master {master} MB (goal 1,500 MB)",
@@ -218,8 +234,8 @@ fn large_cluster(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) ->
 }
 
 /// Adds pods until nodes are lost, pods do not start in time, or memory runs low.
-fn limit(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
-    at_rest(cluster, span, print)?;
+fn measure_limit(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+    measure_idle(cluster, span, print)?;
     let mut pods = 0;
     let reason = loop {
         let lost = cluster.nodes_not_ready()?;
@@ -229,7 +245,7 @@ fn limit(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<
             break format!("each node has {PODS_PER_NODE} pods");
         } else if process::available_memory_kib()? < AVAILABLE_KIB_MIN {
             break "the machine's memory is used up".to_owned();
-        } else if !grow(cluster, 2 * OBJECTS, span, print)? {
+        } else if !add_pods(cluster, 2 * OBJECTS, span, print)? {
             break "further pods do not start in time".to_owned();
         }
         pods += 2 * OBJECTS;

@@ -7,22 +7,22 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::http::Access;
+use super::http::ApiClientConfig;
 use crate::host::TestHost;
 use crate::node::{Role, TestNode};
 use objects::{CONFIG_MAPS, Collection, WIDGETS};
-use requests::{CLIENTS, Load, OperationStats};
+use requests::{CLIENTS, LoadClients, OperationStats};
 use under_test::ServerUnderTest;
 
 mod admission;
-mod definitions;
+mod crds;
 mod objects;
 mod reference;
 mod requests;
 mod under_test;
 mod watchers;
 
-pub use definitions::run as run_definitions;
+pub use crds::run as run_definitions;
 
 /// Each figure is the median of this many rounds. The servers alternate, so that changes in machine
 /// speed affect both.
@@ -70,10 +70,10 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
 async fn measure(servers: &[ServerUnderTest], print: Print<'_>) -> Result<()> {
     let mut tokens = Vec::new();
     for server in servers {
-        tokens.push(objects::prepare(&server.admin).await?);
+        tokens.push(objects::create_fixtures(&server.admin).await?);
     }
-    let certificates: Vec<Access> = servers.iter().map(|s| s.admin.clone()).collect();
-    let protobuf: Vec<Access> = tokens.iter().map(|t| t.accepting(PROTOBUF)).collect();
+    let certificates: Vec<ApiClientConfig> = servers.iter().map(|s| s.admin.clone()).collect();
+    let protobuf: Vec<ApiClientConfig> = tokens.iter().map(|t| t.with_accept(PROTOBUF)).collect();
     print(&format!(
         "Server CPU per operation, median of {ROUNDS} rounds; {CLIENTS} clients on {CLIENTS} connections, objects with 1 KB of data"
     ));
@@ -104,7 +104,7 @@ async fn measure(servers: &[ServerUnderTest], print: Print<'_>) -> Result<()> {
     print("with 1,000 roles and 2,000 bindings, service-account token:");
     compare(servers, &tokens, CONFIG_MAPS, Operations::Get, print).await?;
     let memory = servers.iter().map(ServerUnderTest::memory_mib);
-    print(&line(
+    print(&format_comparison(
         "memory after the run",
         "MiB",
         &memory.collect::<Result<Vec<_>>>()?,
@@ -115,7 +115,7 @@ async fn measure(servers: &[ServerUnderTest], print: Print<'_>) -> Result<()> {
 /// Prints a line for each operation, and returns the figures of the first server, which is Kontiki's.
 async fn compare(
     servers: &[ServerUnderTest],
-    clients: &[Access],
+    clients: &[ApiClientConfig],
     collection: Collection,
     operations: Operations,
     print: Print<'_>,
@@ -123,7 +123,7 @@ async fn compare(
     let mut rounds: Vec<Vec<Round>> = vec![Vec::new(); servers.len()];
     for _ in 0..ROUNDS {
         for ((server, client), rounds) in servers.iter().zip(clients).zip(&mut rounds) {
-            rounds.push(round(server, client, collection, operations).await?);
+            rounds.push(measure_round(server, client, collection, operations).await?);
         }
     }
     let mut medians: Vec<Round> = rounds.iter().map(|r| median_round(r)).collect();
@@ -134,20 +134,20 @@ async fn compare(
             figures().map(|f| format!("{:.0}/s, p99 {:.1} ms", f.rate, f.p99.as_secs_f64() * 1e3));
         print(&format!(
             "{}   ({})",
-            line(name, "us", &cpu),
+            format_comparison(name, "us", &cpu),
             details.collect::<Vec<_>>().join("; upstream ")
         ));
     }
     Ok(medians.swap_remove(0))
 }
 
-async fn round(
+async fn measure_round(
     server: &ServerUnderTest,
-    client: &Access,
+    client: &ApiClientConfig,
     collection: Collection,
     operations: Operations,
 ) -> Result<Round> {
-    let mut load = Load::connect(server, client, collection).await?;
+    let mut load = LoadClients::connect(server, client, collection).await?;
     let mut round = vec![("get", load.get().await?)];
     if operations == Operations::All {
         round.extend(load.create_update_delete().await?);
@@ -156,7 +156,7 @@ async fn round(
         round.push(("list of 2,000", load.list().await?));
         round.push((
             "watch, one of 200",
-            watchers::deliveries(server, client, collection).await?,
+            watchers::measure_deliveries(server, client, collection).await?,
         ));
     }
     Ok(round)
@@ -182,13 +182,13 @@ fn microseconds(time: Duration) -> f64 {
 }
 
 /// Kontiki's figure and, if there is a second one, upstream's with the ratio.
-fn line(what: &str, unit: &str, figures: &[f64]) -> String {
-    let own = format!("  {what:<22} {:>8.1} {unit}", figures[0]);
+fn format_comparison(what: &str, unit: &str, figures: &[f64]) -> String {
+    let kontiki = format!("  {what:<22} {:>8.1} {unit}", figures[0]);
     match figures.get(1) {
         Some(upstream) => format!(
-            "{own}, upstream {upstream:>8.1} {unit}, ratio {:>5.1}",
+            "{kontiki}, upstream {upstream:>8.1} {unit}, ratio {:>5.1}",
             upstream / figures[0]
         ),
-        None => own,
+        None => kontiki,
     }
 }

@@ -98,7 +98,7 @@ impl ServiceProxy {
     async fn start(&mut self, node_ip: Ipv4Addr, mode: &str) -> Result<Duration> {
         let (changes, watched) = unbounded();
         self.changes = Some(changes);
-        let api: Arc<dyn Api> = Arc::new(Cluster {
+        let api: Arc<dyn Api> = Arc::new(GeneratedApi {
             changes: Mutex::new(Some(watched)),
         });
         let host = HostNetwork::system(&self.tasks)?;
@@ -119,7 +119,7 @@ pub fn service_ip(service: usize) -> Ipv4Addr {
 }
 
 /// The initial endpoints of a Service.
-pub fn endpoints_of(service: usize) -> [Ipv4Addr; 2] {
+pub fn initial_endpoints(service: usize) -> [Ipv4Addr; 2] {
     [2 * service, 2 * service + 1].map(|pod| address([10, 244], pod))
 }
 
@@ -165,23 +165,23 @@ fn slice(service: usize, endpoints: &[Value], revision: u64) -> Value {
 }
 
 fn first_slice(service: usize) -> Value {
-    let endpoints = endpoints_of(service).map(|ip| endpoint(ip, true));
+    let endpoints = initial_endpoints(service).map(|ip| endpoint(ip, true));
     slice(service, &endpoints, FIRST_REVISION)
 }
 
 /// A fake API that lists and watches the generated objects.
-struct Cluster {
+struct GeneratedApi {
     /// Changes of the slices after the first list, for watches.
     changes: Mutex<Option<UnboundedReceiver<WatchEvent>>>,
 }
 
 #[async_trait]
-impl Api for Cluster {
+impl Api for GeneratedApi {
     async fn call(&self, _: Call) -> Result<Bytes, CallError> {
         let reason = "this cluster can only be read".to_owned();
         Err(CallError::Unavailable {
             reason,
-            maybe_done: false,
+            maybe_executed: false,
         })
     }
 

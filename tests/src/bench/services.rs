@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use super::child::{Child, ChildRequest};
 use super::load::sleep;
 use super::service_proxy::{
-    self, ENDPOINT_PORT, PORT, SERVICES, ServiceProxyRequest, endpoints_of, service_ip,
+    self, ENDPOINT_PORT, PORT, SERVICES, ServiceProxyRequest, initial_endpoints, service_ip,
 };
 use crate::process;
 
@@ -45,9 +45,10 @@ pub fn run(print: &mut dyn FnMut(&str)) -> Result<()> {
     for mode in modes() {
         let mut node = ProxiedNode::new()?;
         let first = node.start(mode)?;
-        let mut took = node.change()?;
+        let mut took = node.measure_changes()?;
         took.sort_unstable();
-        let part = |of: usize| took[(took.len() - 1) * of / 100].as_secs_f64() * 1e3;
+        let percentile_ms =
+            |percent: usize| took[(took.len() - 1) * percent / 100].as_secs_f64() * 1e3;
         let memory_mib = process::rss_kib(node.proxy.pid())? / 1024;
         print(&format!(
             "  {mode}: all programmed in {:.2} s (goal 2; upstream's IPVS mode 20 at 4,000 endpoints, its nftables mode minutes)",
@@ -55,8 +56,8 @@ pub fn run(print: &mut dyn FnMut(&str)) -> Result<()> {
         ));
         print(&format!(
             "  {mode}: from a change in the API to its effect on a client p50 {:.1} ms, p99 {:.1} ms (goal 10; upstream's nftables mode 141)",
-            part(50),
-            part(99)
+            percentile_ms(50),
+            percentile_ms(99)
         ));
         print(&format!(
             "  {mode}: the process with the proxy takes {memory_mib} MiB (goal 150 for the whole agent)"
@@ -73,13 +74,18 @@ pub fn run_endpoints(span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> 
     let mut node = ProxiedNode::new()?;
     node.start("nftables")?;
     let (times, connections) = node.replace_endpoints(span)?;
-    let slowest = connections.took.iter().max().copied().unwrap_or_default();
+    let slowest = connections
+        .latencies
+        .iter()
+        .max()
+        .copied()
+        .unwrap_or_default();
     print(&format!(
         "{REPLACED_ENDPOINTS} of {} endpoints leave and come {times} times, while {:.0} connections a second go through the Service: {} of {} failed (goal 0), the slowest took {:.0} ms",
         2 * REPLACED_ENDPOINTS,
         connections.rate,
         connections.failed,
-        connections.failed + connections.took.len(),
+        connections.failed + connections.latencies.len(),
         slowest.as_secs_f64() * 1e3
     ));
     Ok(())
@@ -103,16 +109,16 @@ struct ProxiedNode {
 }
 
 /// Counts of connections.
-struct Connections {
+struct ConnectionStats {
     rate: f64,
     failed: usize,
-    took: Vec<Duration>,
+    latencies: Vec<Duration>,
 }
 
 impl ProxiedNode {
     fn new() -> Result<ProxiedNode> {
         let [node, pods, client] = ["node", "pods", "client"].map(NetworkNamespace::new);
-        for (name, other, near, far, prefix) in [
+        for (name, other, node_ip, peer_ip, prefix) in [
             ("pods0", &pods, "192.0.2.1", "192.0.2.2", 30),
             ("client0", &client, "10.244.200.1", "10.244.200.2", 24),
         ] {
@@ -120,24 +126,25 @@ impl ProxiedNode {
                 "link add {name} type veth peer name eth0 netns {}",
                 other.name()
             ));
-            node.ip(&format!("addr add {near}/{prefix} dev {name}"));
+            node.ip(&format!("addr add {node_ip}/{prefix} dev {name}"));
             node.ip(&format!("link set {name} up"));
-            other.ip(&format!("addr add {far}/{prefix} dev eth0"));
+            other.ip(&format!("addr add {peer_ip}/{prefix} dev eth0"));
             other.ip("link set eth0 up");
-            other.ip(&format!("route add default via {near}"));
+            other.ip(&format!("route add default via {node_ip}"));
         }
-        node.inside(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"))?;
+        node.run_inside(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"))?;
         // One network namespace holds the addresses of all pods except the client.
         node.ip("route add 10.244.0.0/17 via 192.0.2.2");
         pods.ip("route add local 10.244.0.0/17 dev lo");
-        let listener = pods.inside(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, ENDPOINT_PORT)))?;
+        let listener =
+            pods.run_inside(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, ENDPOINT_PORT)))?;
         // Runs until the process ends. Errors of single connections are ignored.
-        pods.thread(move || {
+        pods.spawn_thread(move || {
             for stream in listener.incoming() {
                 let _ = stream.and_then(|mut s| std::io::Write::write_all(&mut s, b"x"));
             }
         });
-        let proxy = node.inside(|| Child::start(service_proxy::KIND, "the service proxy"))?;
+        let proxy = node.run_inside(|| Child::start(service_proxy::KIND, "the service proxy"))?;
         Ok(ProxiedNode {
             node,
             pods,
@@ -156,18 +163,19 @@ impl ProxiedNode {
     }
 
     /// Changes Services one after the other and returns the times until each change took effect for a client.
-    fn change(&mut self) -> Result<Vec<Duration>> {
+    fn measure_changes(&mut self) -> Result<Vec<Duration>> {
         let ProxiedNode { node, proxy, .. } = self;
-        node.inside(|| {
+        node.run_inside(|| {
             let mut took = Vec::new();
             for service in (0..SERVICES).step_by(SERVICES / CHANGED_SERVICES) {
                 let to = SocketAddr::from((service_ip(service), PORT));
-                for (endpoints, is_served) in
-                    [(Vec::new(), false), (endpoints_of(service).into(), true)]
-                {
+                for (endpoints, is_served) in [
+                    (Vec::new(), false),
+                    (initial_endpoints(service).into(), true),
+                ] {
                     sleep(PAUSE);
                     let begun = Instant::now();
-                    set(proxy, service, endpoints, Vec::new())?;
+                    set_endpoints(proxy, service, endpoints, Vec::new())?;
                     while TcpStream::connect_timeout(&to, CONNECT_TIMEOUT).is_ok() != is_served {
                         ensure!(
                             begun.elapsed() < CONNECT_TIMEOUT,
@@ -183,7 +191,7 @@ impl ProxiedNode {
 
     /// Replaces half of the endpoints of a Service again and again while clients connect to it. Returns the number of replacements and
     /// the counts of connections.
-    fn replace_endpoints(&mut self, span: Duration) -> Result<(usize, Connections)> {
+    fn replace_endpoints(&mut self, span: Duration) -> Result<(usize, ConnectionStats)> {
         let ProxiedNode {
             pods,
             client,
@@ -192,12 +200,12 @@ impl ProxiedNode {
         } = self;
         let in_network =
             |third| (1..=REPLACED_ENDPOINTS).map(move |last| Ipv4Addr::new(10, 244, third, last));
-        let (stay, leave): (Vec<_>, Vec<_>) =
+        let (kept, replaced): (Vec<_>, Vec<_>) =
             (in_network(100).collect(), in_network(101).collect());
-        let all = [&*stay, &*leave].concat();
+        let all = [&*kept, &*replaced].concat();
         let service = 0;
         let mut set = |ready: &[Ipv4Addr], terminating: &[Ipv4Addr]| {
-            set(proxy, service, ready.to_vec(), terminating.to_vec())?;
+            set_endpoints(proxy, service, ready.to_vec(), terminating.to_vec())?;
             sleep(GRACE_PERIOD);
             anyhow::Ok(())
         };
@@ -207,12 +215,12 @@ impl ProxiedNode {
             let connecting = s.spawn(|| client.block_on(|| connect(to, span)));
             let mut times = 0;
             while !connecting.is_finished() {
-                set(&stay, &leave)?;
+                set(&kept, &replaced)?;
                 // Connections that are still sent to the removed addresses get no response.
                 pods.ip(&format!(
                     "route add blackhole {REPLACED_NETWORK} table local"
                 ));
-                set(&stay, &[])?;
+                set(&kept, &[])?;
                 pods.ip(&format!(
                     "route del blackhole {REPLACED_NETWORK} table local"
                 ));
@@ -226,7 +234,7 @@ impl ProxiedNode {
 }
 
 /// Changes the endpoints of a Service.
-fn set(
+fn set_endpoints(
     proxy: &mut Child,
     service: usize,
     ready: Vec<Ipv4Addr>,
@@ -241,7 +249,7 @@ fn set(
 }
 
 /// Opens connections at a steady rate, however long each takes.
-async fn connect(to: SocketAddr, span: Duration) -> Connections {
+async fn connect(to: SocketAddr, span: Duration) -> ConnectionStats {
     let begun = Instant::now();
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / CONNECTIONS_PER_SECOND);
     let mut all = JoinSet::new();
@@ -261,9 +269,9 @@ async fn connect(to: SocketAddr, span: Duration) -> Connections {
     }
     let rate = f64::from(count) / begun.elapsed().as_secs_f64();
     let ended = all.join_all().await;
-    Connections {
+    ConnectionStats {
         rate,
         failed: ended.iter().filter(|took| took.is_none()).count(),
-        took: ended.into_iter().flatten().collect(),
+        latencies: ended.into_iter().flatten().collect(),
     }
 }

@@ -12,7 +12,7 @@ use anyhow::Result;
 use super::disk;
 use super::etcd::Etcd;
 use super::load::{self, LoadOperation, Measurement};
-use super::members::Members;
+use super::store_cluster::Members;
 
 const MEMBERS: usize = 3;
 /// Workers, and the connections that etcd's client has for them.
@@ -60,7 +60,7 @@ impl Case {
     }
 
     /// Number of workers for each member.
-    fn spread(self, leader: usize) -> Vec<usize> {
+    fn workers_per_member(self, leader: usize) -> Vec<usize> {
         let share = |n: usize| match (self.leader_only, n == leader) {
             (true, true) => self.workers,
             (true, false) => 0,
@@ -74,7 +74,7 @@ impl Case {
 ///
 /// # Errors
 /// A store or etcd does not start, or fails under load.
-pub fn run(below: &Path, span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
+pub fn run(parent_dir: &Path, span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
     print(&format!(
         "Store: {MEMBERS} masters in {MEMBERS} processes, mutual TLS between them, fsync on, values of {} bytes, keys of 8, {} s each",
         load::VALUE_BYTES,
@@ -83,34 +83,34 @@ pub fn run(below: &Path, span: Duration, print: &mut dyn FnMut(&str)) -> Result<
     print(
         "  ours: writers and readers are inside of the masters, as the API servers are; us CPU is of all processes, for one operation",
     );
-    print(&format!("  {}", disk::describe(below)?));
-    let mut ours = Vec::new();
+    print(&format!("  {}", disk::describe_fsync_latency(parent_dir)?));
+    let mut kontiki_results = Vec::new();
     {
-        let mut members = Members::start(below, MEMBERS)?;
-        members.fill(0, 0, 0)?;
+        let mut members = Members::start(parent_dir, MEMBERS)?;
+        members.fill_with_keys(0, 0, 0)?;
         for case in Case::all() {
-            ours.push(measure_ours(&mut members, case, span)?);
+            kontiki_results.push(measure_kontiki(&mut members, case, span)?);
         }
     }
-    let mut etcd = Etcd::start(below, MEMBERS)?;
+    let mut etcd = Etcd::start(parent_dir, MEMBERS)?;
     print(&format!(
         "  etcd: {} from Debian, {MEMBERS} members on loopback, no TLS (which favours it), its defaults; the client is a process of its own",
         etcd.version()
     ));
-    for (case, ours) in Case::all().into_iter().zip(ours) {
-        let theirs = measure_etcd(&mut etcd, case, span)?;
-        print(&line(case, &ours, &theirs));
-        for (whose, figures) in [("ours", &ours), ("etcd", &theirs)] {
+    for (case, kontiki_results) in Case::all().into_iter().zip(kontiki_results) {
+        let etcd_result = measure_etcd(&mut etcd, case, span)?;
+        print(&line(case, &kontiki_results, &etcd_result));
+        for (system, figures) in [("ours", &kontiki_results), ("etcd", &etcd_result)] {
             if let Some(failures) = &figures.failures {
-                print(&format!("    {whose}: {failures}"));
+                print(&format!("    {system}: {failures}"));
             }
         }
     }
     Ok(())
 }
 
-fn measure_ours(members: &mut Members, case: Case, span: Duration) -> Result<Measurement> {
-    let spread = case.spread(members.leader(0)?);
+fn measure_kontiki(members: &mut Members, case: Case, span: Duration) -> Result<Measurement> {
+    let spread = case.workers_per_member(members.leader(0)?);
     let pids = members.pids();
     let idle = pids
         .iter()
@@ -127,23 +127,23 @@ fn measure_etcd(etcd: &mut Etcd, case: Case, span: Duration) -> Result<Measureme
     load::measure(&mut [(client, case.workers)], &pids, case.work, span)
 }
 
-fn line(case: Case, ours: &Measurement, etcd: &Measurement) -> String {
+fn line(case: Case, kontiki: &Measurement, etcd: &Measurement) -> String {
     let ms = |d: Duration| d.as_secs_f64() * 1e3;
     let us = |d: Duration| d.as_secs_f64() * 1e6;
     format!(
         "  {:<27} {:>8.0}/s, p50 {:>5.1} ms, p99 {:>6.1} ms, {:>6.1} us CPU | etcd {:>7.0}/s, p50 {:>5.1} ms, p99 {:>6.1} ms, {:>6.1} us CPU \
          ({:.1} without the client) | {:.1} times (goal {GOAL})",
         case.name(),
-        ours.rate,
-        ms(ours.p50),
-        ms(ours.p99),
-        us(ours.cpu),
+        kontiki.rate,
+        ms(kontiki.p50),
+        ms(kontiki.p99),
+        us(kontiki.cpu_per_operation),
         etcd.rate,
         ms(etcd.p50),
         ms(etcd.p99),
-        us(etcd.cpu),
+        us(etcd.cpu_per_operation),
         us(etcd.cpu_without_load_generators),
-        ours.rate / etcd.rate
+        kontiki.rate / etcd.rate
     )
 }
 
@@ -152,9 +152,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_worker_has_a_member() {
+    fn all_workers_are_assigned_to_members() {
         for case in Case::all() {
-            let spread = case.spread(1);
+            let spread = case.workers_per_member(1);
             assert_eq!(spread.iter().sum::<usize>(), case.workers, "{case:?}");
             assert_eq!(spread[0] == 0, case.leader_only);
         }

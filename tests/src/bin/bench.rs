@@ -11,9 +11,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kontiki_tests::bench::child::{self, CHILD_FLAG};
 use kontiki_tests::bench::{
-    catch_up, dns, dns_server, etcd_client, failover, image, joining, kubelet, member,
+    catch_up, dns, dns_server, etcd_client, failover, image, kubelet, master_join,
     network_policies, node, pod_network, restart, scale, server, service_proxy, services, store,
-    worker,
+    store_child, worker_join,
 };
 
 /// The same allocator as in `kontiki`.
@@ -44,10 +44,10 @@ const HA_PARTS: &[&str] = &["store", "catch-up", "restart", "join", "failover"];
 struct Options {
     kontiki: PathBuf,
     /// Upstream's `kube-apiserver`.
-    reference: Option<PathBuf>,
+    upstream_apiserver: Option<PathBuf>,
     dir: PathBuf,
     /// For how long a rate is measured.
-    span: Duration,
+    measurement_duration: Duration,
     /// The size of the state in benchmarks with a large state.
     megabytes: u64,
     parts: Vec<String>,
@@ -61,7 +61,7 @@ fn main() -> Result<()> {
     let mut args = std::env::args().skip(1).peekable();
     if args.next_if_eq(CHILD_FLAG).is_some() {
         let kind = args.next().context("the child's kind")?;
-        return serve(&kind);
+        return run_child(&kind);
     }
     let args: Vec<String> = args.collect();
     if args.iter().any(|a| a == "--help" || a == "-h") {
@@ -99,9 +99,9 @@ fn usage() -> String {
 fn options(mut args: impl Iterator<Item = String>) -> Result<Options> {
     let mut options = Options {
         kontiki: PathBuf::from("kontiki"),
-        reference: None,
+        upstream_apiserver: None,
         dir: std::env::temp_dir(),
-        span: Duration::from_secs(10),
+        measurement_duration: Duration::from_secs(10),
         megabytes: 1024,
         steps: scale::STEPS_DEFAULT
             .iter()
@@ -115,9 +115,9 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options> {
         let mut value = || args.next().with_context(|| format!("{a} takes a value"));
         match a.as_str() {
             "--kontiki" => options.kontiki = value()?.into(),
-            "--reference" => options.reference = Some(value()?.into()),
+            "--reference" => options.upstream_apiserver = Some(value()?.into()),
             "--dir" => options.dir = value()?.into(),
-            "--seconds" => options.span = Duration::from_secs(value()?.parse()?),
+            "--seconds" => options.measurement_duration = Duration::from_secs(value()?.parse()?),
             "--megabytes" => options.megabytes = value()?.parse()?,
             "--steps" => options.steps = value()?.split(',').map(str::to_owned).collect(),
             "--nodes" => options.nodes = Some(value()?.parse()?),
@@ -135,25 +135,27 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options> {
 fn measure(part: &str, o: &Options) -> Result<()> {
     let print = &mut |line: &str| print(line);
     match part {
-        "server" => server::run(&o.kontiki, o.reference.as_deref(), print),
-        "definitions" => server::run_definitions(&o.kontiki, o.reference.as_deref(), print),
+        "server" => server::run(&o.kontiki, o.upstream_apiserver.as_deref(), print),
+        "definitions" => {
+            server::run_definitions(&o.kontiki, o.upstream_apiserver.as_deref(), print)
+        }
         "steps" => run_example("step_costs"),
         "scheduler" => run_example("scheduling_throughput"),
-        "scale" => scale::run(&o.kontiki, &o.steps, o.nodes, o.span, print),
+        "scale" => scale::run(&o.kontiki, &o.steps, o.nodes, o.measurement_duration, print),
         "gateway" => run_example("gateway_bench"),
         "node" => node::run(&o.kontiki, print),
-        "worker" => worker::run(&o.kontiki, print),
+        "worker" => worker_join::run(&o.kontiki, print),
         "kubelet" => kubelet::run(&o.kontiki, print),
-        "pods" => pod_network::run(o.span, print),
+        "pods" => pod_network::run(o.measurement_duration, print),
         "policies" => network_policies::run(print),
-        "dns" => dns::run(o.span, print),
+        "dns" => dns::run(o.measurement_duration, print),
         "services" => services::run(print),
-        "endpoints" => services::run_endpoints(o.span, print),
+        "endpoints" => services::run_endpoints(o.measurement_duration, print),
         "image" => image::run(&o.kontiki, print),
-        "store" => store::run(&o.dir, o.span, print),
+        "store" => store::run(&o.dir, o.measurement_duration, print),
         "catch-up" => catch_up::run(&o.dir, o.megabytes, print),
         "restart" => restart::run(&o.kontiki, &o.dir, o.megabytes, print),
-        "join" => joining::run(&o.kontiki, &o.dir, print),
+        "join" => master_join::run(&o.kontiki, &o.dir, print),
         "failover" => failover::run(&o.kontiki, &o.dir, print),
         other => unreachable!("{other} is not among the known parts"),
     }
@@ -172,7 +174,7 @@ fn run_example(name: &str) -> Result<()> {
 }
 
 /// The main function of a child process.
-fn serve(kind: &str) -> Result<()> {
+fn run_child(kind: &str) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -181,7 +183,7 @@ fn serve(kind: &str) -> Result<()> {
         match kind {
             dns_server::KIND => child::run(dns_server::DnsServer).await,
             service_proxy::KIND => child::run(service_proxy::ServiceProxy::default()).await,
-            member::KIND => child::run(member::StoreChild::default()).await,
+            store_child::KIND => child::run(store_child::StoreChild::default()).await,
             etcd_client::KIND => child::run(etcd_client::EtcdClient::default()).await,
             other => bail!("there is no child {other}"),
         }

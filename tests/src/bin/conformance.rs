@@ -27,14 +27,14 @@ fn args() -> Result<Args> {
     let cores = std::thread::available_parallelism()?.get();
     let mut document = None;
     let mut options = Options {
-        e2e: PathBuf::new(),
+        e2e_binary: PathBuf::new(),
         images: None,
         features: None,
         only: None,
         masters: MASTERS,
         jobs: cores * JOBS_PER_CORE,
-        limit: Duration::from_secs(MINUTES_MAX * 60),
-        logs: std::env::temp_dir().join("kontiki-conformance"),
+        spec_timeout: Duration::from_secs(MINUTES_MAX * 60),
+        log_dir: std::env::temp_dir().join("kontiki-conformance"),
     };
     let mut words = std::env::args().skip(1);
     while let Some(flag) = words.next() {
@@ -43,7 +43,7 @@ fn args() -> Result<Args> {
             .with_context(|| format!("{flag} takes a value\n{USAGE}"))?;
         match flag.as_str() {
             "--e2e" => {
-                options.e2e = std::path::absolute(&value)?;
+                options.e2e_binary = std::path::absolute(&value)?;
             }
             "--images" => options.images = Some(std::path::absolute(&value)?),
             "--features" => options.features = Some(value),
@@ -52,14 +52,14 @@ fn args() -> Result<Args> {
             "--jobs" => options.jobs = value.parse().context("--jobs")?,
             "--minutes" => {
                 let minutes: f64 = value.parse().context("--minutes")?;
-                options.limit = Duration::from_secs_f64(minutes * 60.0);
+                options.spec_timeout = Duration::from_secs_f64(minutes * 60.0);
             }
-            "--logs" => options.logs = std::path::absolute(&value)?,
+            "--logs" => options.log_dir = std::path::absolute(&value)?,
             "--document" => document = Some(PathBuf::from(value)),
             _ => bail!("{flag} is not an option\n{USAGE}"),
         }
     }
-    if !options.e2e.is_file() {
+    if !options.e2e_binary.is_file() {
         bail!(
             "--e2e has to name the file e2e.test, which is in kubernetes-test-linux-ARCH.tar.gz of a release of Kubernetes\n{USAGE}"
         );
@@ -79,10 +79,13 @@ fn main() -> Result<()> {
     let a = args()?;
     let results = run(&a.options, &mut |line| println!("{line}"))?;
     println!("\n{}", results.summary());
-    println!("the output of each spec is in {}", a.options.logs.display());
+    println!(
+        "the output of each spec is in {}",
+        a.options.log_dir.display()
+    );
     let is_conformance = a.options.only.is_none() && a.options.features.is_none();
     if let Some(document) = a.document.filter(|_| is_conformance) {
-        std::fs::write(&document, results.document())
+        std::fs::write(&document, results.to_markdown())
             .with_context(|| format!("cannot write {}", document.display()))?;
         println!("{} has the results", document.display());
     }

@@ -15,7 +15,7 @@ const USAGE: &str = "faults [--minutes N] [--masters N] [--seed N] [--only FAULT
 struct Args {
     plan: FaultPlan,
     /// Where the history is written, if there is a violation.
-    keep: PathBuf,
+    history_path: PathBuf,
 }
 
 fn args() -> Result<Args> {
@@ -30,7 +30,7 @@ fn args() -> Result<Args> {
             seed,
             faults: Fault::ALL.to_vec(),
         },
-        keep: PathBuf::from("faults-history.json"),
+        history_path: PathBuf::from("faults-history.json"),
     };
     let mut args = std::env::args().skip(1);
     while let Some(flag) = args.next() {
@@ -42,9 +42,12 @@ fn args() -> Result<Args> {
             "--masters" => a.plan.masters = value.parse()?,
             "--seed" => a.plan.seed = value.parse()?,
             "--only" => {
-                a.plan.faults = value.split(',').map(Fault::named).collect::<Result<_>>()?;
+                a.plan.faults = value
+                    .split(',')
+                    .map(Fault::from_name)
+                    .collect::<Result<_>>()?;
             }
-            "--keep" => a.keep = value.into(),
+            "--keep" => a.history_path = value.into(),
             _ => bail!("{flag} is not an option\n{USAGE}"),
         }
     }
@@ -58,7 +61,7 @@ fn main() -> Result<ExitCode> {
     if report.violations.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
-    std::fs::write(&a.keep, serde_json::to_vec(&report.history)?)?;
-    println!("the history is in {}", a.keep.display());
+    std::fs::write(&a.history_path, serde_json::to_vec(&report.history)?)?;
+    println!("the history is in {}", a.history_path.display());
     Ok(ExitCode::FAILURE)
 }

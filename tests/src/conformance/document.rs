@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use super::{Outcome, Results, Run, WORKERS};
+use super::{Outcome, Results, SpecResult, WORKERS};
 
 const HEAD: &str = "\
 # Conformance
@@ -16,7 +16,7 @@ struct Group<'a> {
     failed: Vec<&'a str>,
 }
 
-fn groups(runs: &[Run]) -> BTreeMap<&str, Group<'_>> {
+fn groups(runs: &[SpecResult]) -> BTreeMap<&str, Group<'_>> {
     let mut groups = BTreeMap::new();
     for run in runs {
         let group = groups.entry(run.spec.group()).or_insert(Group {
@@ -41,9 +41,9 @@ pub(super) fn render(results: &Results) -> String {
         "\nKubernetes {}, in one run of {} with {} and {} on {}:\n",
         results.version,
         minutes(results),
-        counted(results.masters, "master"),
-        counted(WORKERS.len(), "worker"),
-        counted(results.cores, "processor core"),
+        count_with_noun(results.masters, "master"),
+        count_with_noun(WORKERS.len(), "worker"),
+        count_with_noun(results.cores, "processor core"),
     ));
     line("| group | specs | pass |\n|---|---|---|");
     let (mut specs, mut passed) = (0, 0);
@@ -60,7 +60,7 @@ pub(super) fn render(results: &Results) -> String {
     for (name, group) in groups.iter().filter(|(_, g)| !g.failed.is_empty()) {
         line(&format!("\n### {name}\n"));
         for spec in &group.failed {
-            line(&format!("- {}", plain(spec)));
+            line(&format!("- {}", display_name(spec)));
         }
     }
     page
@@ -68,17 +68,17 @@ pub(super) fn render(results: &Results) -> String {
 
 /// The time of the run, rounded up.
 fn minutes(results: &Results) -> String {
-    format!("{} min", results.took.as_secs().div_ceil(60))
+    format!("{} min", results.duration.as_secs().div_ceil(60))
 }
 
-fn counted(count: usize, noun: &str) -> String {
+fn count_with_noun(count: usize, noun: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
     format!("{count} {noun}{plural}")
 }
 
 /// A spec's name without the tags that all listed specs share, and without Markdown markup
 /// characters.
-fn plain(spec: &str) -> String {
+fn display_name(spec: &str) -> String {
     let name = spec.split_once("] ").map_or(spec, |(_, name)| name);
     let name = name.trim_end_matches(" [Conformance]");
     let mut plain = String::new();
@@ -111,8 +111,8 @@ mod tests {
     use crate::conformance::Spec;
 
     #[test]
-    fn the_page_has_the_sums_and_what_fails() {
-        let run = |name: &str, outcome| Run {
+    fn the_page_has_totals_and_failed_specs() {
+        let run = |name: &str, outcome| SpecResult {
             spec: Spec { name: name.into() },
             outcome,
         };
@@ -124,7 +124,7 @@ mod tests {
             version: "v1.36.2".into(),
             masters: 3,
             cores: 1,
-            took: std::time::Duration::from_secs(61),
+            duration: std::time::Duration::from_secs(61),
             runs: vec![
                 run("[sig-node] Pods should run [Conformance]", Outcome::Passed),
                 run("[sig-node] Pods [Serial] should end [Conformance]", failed),

@@ -23,7 +23,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// Parses the verbose output of a run with one spec; `None` if it has no final report.
-    pub(super) fn read(output: &str) -> Option<Outcome> {
+    pub(super) fn parse(output: &str) -> Option<Outcome> {
         let mut lines = output.lines();
         // `• [1.234 seconds]`, `• [FAILED] [1.234 seconds]`, `S [SKIPPED] [1.234 seconds]`, `[SynchronizedBeforeSuite] [FAILED] [1.234 seconds]`
         let header = lines.find(|l| {
@@ -51,7 +51,7 @@ impl Outcome {
     }
 
     /// The outcome of a process that ended without a report.
-    pub(super) fn unreported(output: &str, in_time: bool) -> Outcome {
+    pub(super) fn without_report(output: &str, in_time: bool) -> Outcome {
         let lines: Vec<&str> = output.lines().filter(|l| !l.trim().is_empty()).collect();
         let last = lines[lines.len().saturating_sub(LINES_MAX)..].join("\n");
         let what = if in_time {
@@ -103,9 +103,9 @@ mod tests {
     const BEGIN: &str = "Will run 1 of 7 specs\n------------------------------\n[SynchronizedBeforeSuite] PASSED [0.1 seconds]\nSS\n";
 
     #[test]
-    fn a_spec_that_passes_has_a_time_and_nothing_else() {
+    fn a_header_with_only_a_time_means_passed() {
         let output = format!("{BEGIN}  STEP: a step\n• [2.052 seconds]\n-----\nSS\n");
-        assert_eq!(Outcome::read(&output), Some(Outcome::Passed));
+        assert_eq!(Outcome::parse(&output), Some(Outcome::Passed));
     }
 
     #[test]
@@ -123,7 +123,7 @@ pods.go:1
   In [It] at: pods.go:7 @ 01/01/26 00:00:02
 "
         );
-        let outcome = Outcome::read(&output).unwrap();
+        let outcome = Outcome::parse(&output).unwrap();
         assert_eq!(
             outcome,
             Outcome::Failed {
@@ -140,19 +140,19 @@ pods.go:1
         let output = format!(
             "{BEGIN}S [SKIPPED] [0.1 seconds]\n[sig-node] Pods [It] x\npods.go:1\n\n  [SKIPPED] needs three nodes\n  In [It] at: x\n"
         );
-        let Some(Outcome::Failed { reason, .. }) = Outcome::read(&output) else {
+        let Some(Outcome::Failed { reason, .. }) = Outcome::parse(&output) else {
             panic!("{output}");
         };
         assert_eq!(reason, "[SKIPPED] needs three nodes");
     }
 
     #[test]
-    fn a_spec_that_takes_too_long_says_what_it_waited_for() {
+    fn a_timed_out_spec_reports_its_current_step() {
         let output = format!(
             "{BEGIN}• [TIMEDOUT] [9.1 seconds]\n[sig-node] Pods [It] x\n\n  [TIMEDOUT] A suite timeout occurred\n  In [It] at: x\n
   This is the Progress Report:\n        At [By Step] waiting for the pod (Step Runtime: 9s)\n"
         );
-        let Some(Outcome::Failed { reason, .. }) = Outcome::read(&output) else {
+        let Some(Outcome::Failed { reason, .. }) = Outcome::parse(&output) else {
             panic!("{output}");
         };
         assert_eq!(
@@ -162,9 +162,9 @@ pods.go:1
     }
 
     #[test]
-    fn a_run_that_breaks_off_shows_its_last_lines() {
-        assert_eq!(Outcome::read(BEGIN), None);
-        let Outcome::Failed { reason, .. } = Outcome::unreported(BEGIN, false) else {
+    fn a_run_without_a_report_shows_its_last_lines() {
+        assert_eq!(Outcome::parse(BEGIN), None);
+        let Outcome::Failed { reason, .. } = Outcome::without_report(BEGIN, false) else {
             panic!("the spec must not count as passed");
         };
         assert!(reason.starts_with("killed at the time limit"), "{reason}");

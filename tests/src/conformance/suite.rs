@@ -29,7 +29,7 @@ impl Suite {
     /// # Errors
     /// The binary does not run, or is not upstream's.
     pub fn read(e2e: &Path) -> Result<Suite> {
-        let specs = answer(e2e, &["--list-conformance-tests"])?;
+        let specs = run_e2e(e2e, &["--list-conformance-tests"])?;
         let specs = serde_yaml_ng::from_str(&specs)
             .with_context(|| format!("{} does not list conformance specs", e2e.display()))?;
         Suite::new(e2e, specs)
@@ -47,7 +47,7 @@ impl Suite {
             format!("--ginkgo.focus={features}"),
         );
         let to_file = format!("--ginkgo.json-report={path}");
-        answer(e2e, &["--ginkgo.dry-run", &focus, &to_file])?;
+        run_e2e(e2e, &["--ginkgo.dry-run", &focus, &to_file])?;
         let suites: Vec<SuiteReport> = serde_json::from_reader(std::fs::File::open(report.path())?)
             .with_context(|| format!("{} does not report its specs", e2e.display()))?;
         let all = suites.into_iter().flat_map(|s| s.spec_reports);
@@ -56,7 +56,7 @@ impl Suite {
     }
 
     fn new(e2e: &Path, specs: Vec<Spec>) -> Result<Suite> {
-        let version = answer(e2e, &["--version"])?.trim().to_owned();
+        let version = run_e2e(e2e, &["--version"])?.trim().to_owned();
         Ok(Suite { version, specs })
     }
 }
@@ -87,7 +87,7 @@ impl SpecReport {
     }
 }
 
-fn answer(e2e: &Path, flags: &[&str]) -> Result<String> {
+fn run_e2e(e2e: &Path, flags: &[&str]) -> Result<String> {
     let out = Command::new(e2e)
         .args(flags)
         .output()
@@ -121,7 +121,7 @@ impl Spec {
     }
 
     /// A Go regular expression that matches only this spec.
-    pub(super) fn focus(&self) -> String {
+    pub(super) fn focus_regex(&self) -> String {
         format!("{}$", regex::escape(&self.name))
     }
 
@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(specs[0].group(), "node");
         assert!(specs[0].is_serial());
         assert_eq!(
-            specs[0].focus(),
+            specs[0].focus_regex(),
             r"\[sig\-node\] Pods should run \[Serial\] \[Conformance\]$"
         );
         assert_eq!(

@@ -28,7 +28,7 @@ impl WorkerRegistry {
         let write =
             format!("mkdir -p {CONFIG_DIR} && printf '%s\\n' '{config}' > {CONFIG_DIR}/hosts.toml");
         lab.run("exec", &[worker, "--", "sh", "-c", &write])?;
-        let mut command = lab.exec(worker);
+        let mut command = lab.exec_command(worker);
         command
             .arg(std::env::current_exe()?)
             .arg(SERVE_IMAGES)

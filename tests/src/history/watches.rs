@@ -9,7 +9,7 @@ use super::{Call, History, Outcome, Violation};
 
 /// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub enum EventType {
     /// The object was created.
     Added,
     /// The object was updated.
@@ -24,7 +24,7 @@ pub struct Event {
     /// The object's revision.
     pub revision: u64,
     /// The type.
-    pub change: Change,
+    pub change: EventType,
     /// The object's name.
     pub key: String,
     /// The object's value, or the last one if it was deleted.
@@ -96,8 +96,8 @@ fn merge_events(history: &History, report: &mut dyn FnMut(String)) -> BTreeMap<u
     }
     for o in &history.operations {
         let (Outcome::Done(Some(revision)), change, value) = (match o.call {
-            Call::Create { value, outcome } => (outcome, Change::Added, value),
-            Call::Update { value, outcome, .. } => (outcome, Change::Modified, value),
+            Call::Create { value, outcome } => (outcome, EventType::Added, value),
+            Call::Update { value, outcome, .. } => (outcome, EventType::Modified, value),
             Call::Read(_) | Call::Delete { .. } => continue,
         }) else {
             continue;
@@ -108,9 +108,9 @@ fn merge_events(history: &History, report: &mut dyn FnMut(String)) -> BTreeMap<u
             key: o.key.clone(),
             value,
         };
-        let shown = merged.entry(revision).or_insert_with(|| written.clone());
-        if *shown != written {
-            report(format!("watchers received {o:?} as {shown:?}"));
+        let received = merged.entry(revision).or_insert_with(|| written.clone());
+        if *received != written {
+            report(format!("watchers received {o:?} as {received:?}"));
         }
     }
     merged
@@ -137,12 +137,13 @@ fn check_complete(
     merged: &BTreeMap<u64, Event>,
     report: &mut dyn FnMut(String),
 ) {
-    let shown: std::collections::HashSet<u64> = segment.events.iter().map(|e| e.revision).collect();
+    let received: std::collections::HashSet<u64> =
+        segment.events.iter().map(|e| e.revision).collect();
     if segment.to <= segment.from {
         return;
     }
     for (revision, event) in merged.range(segment.from + 1..=segment.to) {
-        if !shown.contains(revision) {
+        if !received.contains(revision) {
             report(format!("{} did not receive {event:?}", watcher.name));
         }
     }
@@ -158,16 +159,16 @@ fn check_against_writes(
     let writes: HashMap<u64, Call> = history
         .operations
         .iter()
-        .filter_map(|o| Some((o.call.written()?, o.call)))
+        .filter_map(|o| Some((o.call.written_value()?, o.call)))
         .collect();
-    let mut now: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    let mut replayed: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for e in merged.values() {
-        let before = now.get(e.key.as_str()).map(|(value, _)| *value);
+        let before = replayed.get(e.key.as_str()).map(|(value, _)| *value);
         let expected = match (e.change, writes.get(&e.value)) {
-            (Change::Deleted, _) => before == Some(e.value),
+            (EventType::Deleted, _) => before == Some(e.value),
             (_, Some(call)) if call.outcome() == Outcome::Refused => false,
-            (Change::Added, Some(Call::Create { .. })) => before.is_none(),
-            (Change::Modified, Some(Call::Update { from, .. })) => before == Some(*from),
+            (EventType::Added, Some(Call::Create { .. })) => before.is_none(),
+            (EventType::Modified, Some(Call::Update { from, .. })) => before == Some(*from),
             _ => false,
         };
         if !expected {
@@ -176,23 +177,23 @@ fn check_against_writes(
                 writes.get(&e.value)
             ));
         }
-        if e.change == Change::Deleted {
-            now.remove(e.key.as_str());
+        if e.change == EventType::Deleted {
+            replayed.remove(e.key.as_str());
         } else {
-            now.insert(&e.key, (e.value, e.revision));
+            replayed.insert(&e.key, (e.value, e.revision));
         }
     }
-    let end: BTreeMap<&str, (u64, u64)> = history
+    let final_objects: BTreeMap<&str, (u64, u64)> = history
         .last
         .iter()
         .map(|(key, v)| (key.as_str(), (v.value, v.revision)))
         .collect();
-    for key in now.keys().chain(end.keys()) {
-        if now.get(key) != end.get(key) {
+    for key in replayed.keys().chain(final_objects.keys()) {
+        if replayed.get(key) != final_objects.get(key) {
             report(format!(
                 "{key}: the events result in {:?}, the final list has {:?}",
-                now.get(key),
-                end.get(key)
+                replayed.get(key),
+                final_objects.get(key)
             ));
         }
     }
@@ -203,7 +204,7 @@ mod tests {
     use super::super::{Operation, Version};
     use super::*;
 
-    fn event(revision: u64, change: Change, value: u64) -> Event {
+    fn event(revision: u64, change: EventType, value: u64) -> Event {
         Event {
             revision,
             change,
@@ -226,10 +227,10 @@ mod tests {
     /// An object that is created, updated by a call without an answer, deleted, and created again, with two watchers.
     fn valid_history() -> History {
         let events = [
-            event(11, Change::Added, 1),
-            event(12, Change::Modified, 2),
-            event(14, Change::Deleted, 2),
-            event(15, Change::Added, 3),
+            event(11, EventType::Added, 1),
+            event(12, EventType::Modified, 2),
+            event(14, EventType::Deleted, 2),
+            event(15, EventType::Added, 3),
         ];
         let watched = |name: &str, from: u64| WatchHistory {
             name: name.to_owned(),

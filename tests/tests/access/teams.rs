@@ -29,7 +29,7 @@ impl<'a> Team<'a> {
         }
         master.kubectl(&["-n", name, "apply", "-f", QUOTA_AND_LIMITS])?;
         let team = Team { master, name };
-        team.wait_for_pods("0")?;
+        team.wait_for_quota_pod_count("0")?;
         wait::until("the service account", DEADLINE, || {
             team.kubectl("get serviceaccount default")
         })?;
@@ -43,7 +43,7 @@ impl<'a> Team<'a> {
         self.master.kubectl(&args)
     }
 
-    fn is_refused(&self, line: &str, reason: &str) -> Result<()> {
+    fn expect_refusal(&self, line: &str, reason: &str) -> Result<()> {
         let answer = self.kubectl(line).map_err(|e| e.to_string());
         let is_refused = answer.as_ref().is_err_and(|e| e.contains(reason));
         ensure!(is_refused, "{line}: {answer:?} instead of {reason:?}");
@@ -51,7 +51,7 @@ impl<'a> Team<'a> {
     }
 
     /// Waits until the quota counts this number of pods.
-    fn wait_for_pods(&self, count: &str) -> Result<()> {
+    fn wait_for_quota_pod_count(&self, count: &str) -> Result<()> {
         wait::until("the usage", DEADLINE, || {
             let used = self.kubectl("get quota team -o jsonpath={.status.used.pods}")?;
             ensure!(used == count, "{used:?} pods instead of {count}");
@@ -61,7 +61,7 @@ impl<'a> Team<'a> {
 }
 
 /// The command for a pod that meets the level `restricted`, with this memory limit.
-fn run_restricted(name: &str, memory_limit: &str) -> String {
+fn restricted_pod_command(name: &str, memory_limit: &str) -> String {
     let context = serde_json::json!({
         "runAsNonRoot": true, "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
         "seccompProfile": {"type": "RuntimeDefault"},
@@ -76,29 +76,29 @@ fn run_restricted(name: &str, memory_limit: &str) -> String {
 #[test]
 fn each_team_stays_within_its_namespace_quota_limits_and_security_level() -> Result<()> {
     let _host = TestHost::enter()?;
-    let mut master = TestMaster::new(&process::kontiki()?, 1)?;
+    let mut master = TestMaster::new(&process::kontiki_path()?, 1)?;
     master.start(&["server", "--controllers", "*"])?;
     let blue = Team::create(&master, "blue", "baseline")?;
     let green = Team::create(&master, "green", "restricted")?;
 
-    blue.is_refused("get secrets -n green", "cannot list resource")?;
-    blue.is_refused("delete quota team", "cannot delete resource")?;
-    blue.is_refused("delete limitrange team", "cannot delete resource")?;
+    blue.expect_refusal("get secrets -n green", "cannot list resource")?;
+    blue.expect_refusal("delete quota team", "cannot delete resource")?;
+    blue.expect_refusal("delete limitrange team", "cannot delete resource")?;
     let relabel = format!("label --overwrite namespace blue {ENFORCE}=privileged");
-    blue.is_refused(&relabel, "cannot patch resource")?;
+    blue.expect_refusal(&relabel, "cannot patch resource")?;
 
     let privileged = "run root --image web --privileged";
-    blue.is_refused(privileged, "violates PodSecurity \"baseline:latest\"")?;
+    blue.expect_refusal(privileged, "violates PodSecurity \"baseline:latest\"")?;
     let plain = "run plain --image web";
-    green.is_refused(plain, "violates PodSecurity \"restricted:latest\"")?;
+    green.expect_refusal(plain, "violates PodSecurity \"restricted:latest\"")?;
     blue.kubectl(plain)?;
     let resources = blue.kubectl("get pod plain -o jsonpath={.spec.containers[0].resources}")?;
     let defaults = r#"{"limits":{"memory":"256Mi"},"requests":{"cpu":"250m","memory":"128Mi"}}"#;
     ensure!(resources == defaults, "{resources}");
     let too_large = "maximum memory usage per Container is 1Gi, but limit is 2Gi";
-    green.is_refused(&run_restricted("large", "2Gi"), too_large)?;
+    green.expect_refusal(&restricted_pod_command("large", "2Gi"), too_large)?;
     let node_port = "create service nodeport web --tcp 80";
-    green.is_refused(node_port, "limited: services.nodeports=0")?;
+    green.expect_refusal(node_port, "limited: services.nodeports=0")?;
 
     // The quota has CPU for four pods: the plain pod and three of the Deployment.
     blue.kubectl("create deployment web --image web --replicas 5")?;
@@ -107,15 +107,15 @@ fn each_team_stays_within_its_namespace_quota_limits_and_security_level() -> Res
         ensure!(events.contains("exceeded quota: team"), "{events}");
         Ok(())
     })?;
-    blue.wait_for_pods("4")?;
+    blue.wait_for_quota_pod_count("4")?;
     let full = "requested: requests.cpu=250m, used: requests.cpu=1, limited: requests.cpu=1";
-    blue.is_refused("run more --image web", full)?;
-    green.kubectl(&run_restricted("small", "512Mi"))?;
-    green.wait_for_pods("1")?;
+    blue.expect_refusal("run more --image web", full)?;
+    green.kubectl(&restricted_pod_command("small", "512Mi"))?;
+    green.wait_for_quota_pod_count("1")?;
 
     let raised = r#"{"spec":{"hard":{"requests.cpu":"2"}}}"#;
     master.kubectl(&["-n", "blue", "patch", "quota", "team", "-p", raised])?;
-    blue.wait_for_pods("6")?;
+    blue.wait_for_quota_pod_count("6")?;
     blue.kubectl("delete deployment web")?;
-    blue.wait_for_pods("1")
+    blue.wait_for_quota_pod_count("1")
 }

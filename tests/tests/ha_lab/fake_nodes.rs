@@ -26,7 +26,7 @@ fn thread_time_ns(pid: u32, name: &str) -> Result<u64> {
 
 #[test]
 fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
-    let lab = TestLab::up(1, &["--fake-nodes", "5"])?;
+    let lab = TestLab::start(1, &["--fake-nodes", "5"])?;
     let kubectl = |line: &str| lab.kubectl("lab", &line.split(' ').collect::<Vec<_>>());
     kubectl("create deployment web --image=example.com/web --replicas=20")?;
     kubectl("create job batch --image=example.com/batch -- exit 0")?;
@@ -42,13 +42,13 @@ fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
 
     // Only requests of nodes get this priority level, which keeps Lease renewals from waiting behind other requests.
     let metrics = kubectl("get --raw /metrics")?;
-    let is_of_nodes = |line: &str| {
+    let counts_node_requests = |line: &str| {
         line.starts_with("apiserver_flowcontrol_dispatched_requests_total")
             && line.contains("priority_level=\"node-high\"")
             && !line.ends_with(" 0")
     };
     ensure!(
-        metrics.lines().any(is_of_nodes),
+        metrics.lines().any(counts_node_requests),
         "no request of a node has the level node-high"
     );
 

@@ -10,7 +10,7 @@ use kontiki_tests::bench::node::sample_image;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::wait;
 
-use super::another_leader;
+use super::wait_for_new_leader;
 
 const WORKLOADS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/workloads.yaml");
 /// A CronJob waits for the next minute, an autoscaler for two measurements.
@@ -24,11 +24,11 @@ fn kubectl(lab: &TestLab, line: &str) -> Result<String> {
 }
 
 /// Waits until the words of kubectl's output satisfy `condition`, and returns the output.
-fn wait_for(lab: &TestLab, line: &str, is_good: impl Fn(&[&str]) -> bool) -> Result<String> {
+fn wait_for(lab: &TestLab, line: &str, condition: impl Fn(&[&str]) -> bool) -> Result<String> {
     let waited = wait::until(line, DEADLINE, || {
         let output = kubectl(lab, line)?;
         let words: Vec<&str> = output.split_whitespace().collect();
-        if is_good(&words) {
+        if condition(&words) {
             return Ok(words.join(" "));
         }
         std::thread::park_timeout(POLL_INTERVAL);
@@ -59,7 +59,7 @@ fn prepare_worker(lab: &TestLab, worker: &str, pool: &str) -> Result<()> {
 fn kill_leader(lab: &TestLab) -> Result<String> {
     let leader = lab.leader()?;
     lab.run("kill", &[&leader])?;
-    another_leader(lab, &leader)?;
+    wait_for_new_leader(lab, &leader)?;
     Ok(leader)
 }
 
@@ -121,8 +121,8 @@ fn check_metrics_and_autoscaler(lab: &TestLab) -> Result<()> {
 }
 
 #[test]
-fn workloads_of_every_kind_outlast_two_leaders() -> Result<()> {
-    let lab = TestLab::up(3, &["--workers", "3"])?;
+fn workloads_of_every_kind_survive_two_leader_kills() -> Result<()> {
+    let lab = TestLab::start(3, &["--workers", "3"])?;
     // This worker joins again later, as a new node.
     lab.run("wipe", &["worker-3"])?;
     kubectl(&lab, "delete node worker-3")?;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kontiki_lab::Power;
+use kontiki_lab::PowerState;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::{process, wait};
 
@@ -18,48 +18,48 @@ const ELECTION_DEADLINE: Duration = Duration::from_secs(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The links, mounts and processes of a lab outside of its directory, as text.
-fn leftovers(at: &Path) -> Result<String> {
-    let shown = at.display().to_string();
+fn leftovers(lab_dir: &Path) -> Result<String> {
+    let dir_text = lab_dir.display().to_string();
     let mut found = String::new();
     for entry in std::fs::read_dir("/proc")?.flatten() {
         let command = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
         let command = String::from_utf8_lossy(&command).replace('\0', " ");
-        if command.contains(&shown) {
+        if command.contains(&dir_text) {
             found += &format!("process {command}\n");
         }
     }
     let mounts = std::fs::read_to_string("/proc/mounts")?;
     let loops = process::run("losetup", &["-l", "-n", "-O", "BACK-FILE"])?;
     for line in mounts.lines().chain(loops.lines()) {
-        if line.contains(&shown) {
+        if line.contains(&dir_text) {
             found += &format!("{line}\n");
         }
     }
     Ok(found)
 }
 
-fn create(lab: &TestLab, context: &str, name: &str) -> Result<String> {
+fn create_config_map(lab: &TestLab, context: &str, name: &str) -> Result<String> {
     lab.kubectl(context, &["create", "configmap", name])
 }
 
 /// Waits until a master other than `old_leader` leads.
-fn another_leader(lab: &TestLab, than: &str) -> Result<String> {
+fn wait_for_new_leader(lab: &TestLab, old_leader: &str) -> Result<String> {
     wait::until("another master leads", ELECTION_DEADLINE, || {
         let leader = lab.leader()?;
-        ensure!(leader != than, "{leader} still leads");
+        ensure!(leader != old_leader, "{leader} still leads");
         Ok(leader)
     })
 }
 
 #[test]
 fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()> {
-    let lab = TestLab::up(3, &[])?;
+    let lab = TestLab::start(3, &[])?;
     let at = lab.path();
     let while_running = leftovers(&at)?;
     ensure!(while_running.contains("disk.img"), "{while_running}");
 
     // Every master serves an object that was written through another master.
-    create(&lab, "master-1", "a")?;
+    create_config_map(&lab, "master-1", "a")?;
     for context in ["lab", "master-1", "master-2", "master-3"] {
         lab.kubectl(context, &["get", "configmap", "a"])?;
     }
@@ -68,11 +68,11 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
     // including those it missed.
     let leader = lab.leader()?;
     lab.run("kill", &[&leader])?;
-    ensure!(lab.node(&leader)?.power == Power::Off);
-    let next = another_leader(&lab, &leader)?;
-    create(&lab, &next, "b")?;
+    ensure!(lab.node(&leader)?.power == PowerState::Off);
+    let next = wait_for_new_leader(&lab, &leader)?;
+    create_config_map(&lab, &next, "b")?;
     lab.run("start", &[&leader])?;
-    ensure!(lab.node(&leader)?.power == Power::On);
+    ensure!(lab.node(&leader)?.power == PowerState::On);
     lab.kubectl(&leader, &["get", "configmap", "a", "b"])?;
     let twice = lab
         .run("start", &[&leader])
@@ -87,7 +87,7 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
     // A graceful restart.
     let leader = lab.leader()?;
     lab.run("restart", &[&leader])?;
-    another_leader(&lab, &leader)?;
+    wait_for_new_leader(&lab, &leader)?;
     lab.wait_ready()?;
 
     let unknown = lab
@@ -109,15 +109,15 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
 }
 
 #[test]
-fn pauses_and_cuts_last_until_they_are_healed() -> Result<()> {
-    let lab = TestLab::up(3, &[])?;
+fn pauses_and_partitions_last_until_they_are_healed() -> Result<()> {
+    let lab = TestLab::start(3, &[])?;
     // The others elect a new leader when the old one is paused.
     let leader = lab.leader()?;
     lab.run("pause", &[&leader])?;
-    ensure!(lab.node(&leader)?.power == Power::Paused);
-    let next = another_leader(&lab, &leader)?;
-    create(&lab, &next, "a")?;
-    create(&lab, "lab", "b")?;
+    ensure!(lab.node(&leader)?.power == PowerState::Paused);
+    let next = wait_for_new_leader(&lab, &leader)?;
+    create_config_map(&lab, &next, "a")?;
+    create_config_map(&lab, "lab", "b")?;
     lab.run("resume", &[&leader])?;
     lab.wait_ready()?;
     lab.kubectl(&leader, &["get", "configmap", "a", "b"])?;
@@ -135,9 +135,9 @@ fn pauses_and_cuts_last_until_they_are_healed() -> Result<()> {
             "{:?}",
             lab.node(&leader)?
         );
-        let next = another_leader(&lab, &leader)?;
+        let next = wait_for_new_leader(&lab, &leader)?;
         let name = format!("while-{direction}");
-        create(&lab, &next, &name)?;
+        create_config_map(&lab, &next, &name)?;
         let start = Instant::now();
         let stale = lab.kubectl(&leader, &["get", "configmap", &name]);
         // The old leader may respond correctly if packets still pass in one direction, but must
@@ -165,10 +165,10 @@ fn pauses_and_cuts_last_until_they_are_healed() -> Result<()> {
 }
 
 /// The masters that have this address on a link.
-fn holders(lab: &TestLab, address: &str) -> Result<Vec<String>> {
+fn masters_with_address(lab: &TestLab, address: &str) -> Result<Vec<String>> {
     let mut holders = Vec::new();
     for node in lab.lab().status()?.nodes {
-        if node.power == Power::Off {
+        if node.power == PowerState::Off {
             continue;
         }
         let links = lab.run("exec", &[&node.name, "--", "ip", "-br", "address"])?;
@@ -182,26 +182,26 @@ fn holders(lab: &TestLab, address: &str) -> Result<Vec<String>> {
 #[test]
 fn the_virtual_ip_moves_to_a_healthy_master() -> Result<()> {
     const ADDRESS: &str = "192.0.2.100";
-    let lab = TestLab::up(3, &["--api-virtual-ip", ADDRESS])?;
+    let lab = TestLab::start(3, &["--api-virtual-ip", ADDRESS])?;
     let held_by_the_leader = || -> Result<String> {
-        let (leader, holders) = (lab.leader()?, holders(&lab, ADDRESS)?);
+        let (leader, holders) = (lab.leader()?, masters_with_address(&lab, ADDRESS)?);
         ensure!(holders == [leader.as_str()], "{leader}, not {holders:?}");
         Ok(leader)
     };
-    let has_moved = || {
+    let wait_until_leader_has_address = || {
         wait::until(
             "the leader has the virtual IP",
             ELECTION_DEADLINE,
             held_by_the_leader,
         )
     };
-    create(&lab, "lab", "a")?;
-    let mut leader = has_moved()?;
+    create_config_map(&lab, "lab", "a")?;
+    let mut leader = wait_until_leader_has_address()?;
     // A paused master cannot remove the address itself; a killed master loses it.
     for fault in ["pause", "kill"] {
         let failed = leader;
         lab.run(fault, &[&failed])?;
-        leader = has_moved()?;
+        leader = wait_until_leader_has_address()?;
         ensure!(leader != failed, "{failed} still leads");
         let masters = ["master-1", "master-2", "master-3"];
         let client = masters.into_iter().find(|m| *m != leader && *m != failed);
@@ -219,10 +219,10 @@ fn the_virtual_ip_moves_to_a_healthy_master() -> Result<()> {
 
 #[test]
 fn slow_and_full_disks_affect_writes_until_they_are_healed() -> Result<()> {
-    let lab = TestLab::up(1, &["--disk-size", "512"])?;
+    let lab = TestLab::start(1, &["--disk-size", "512"])?;
     let write = |name: &str| {
         let start = Instant::now();
-        create(&lab, "master-1", name).map(|_| start.elapsed())
+        create_config_map(&lab, "master-1", name).map(|_| start.elapsed())
     };
     write("first")?;
     lab.run("slow-disk", &["master-1", "--latency", "1s"])?;
@@ -250,7 +250,7 @@ fn slow_and_full_disks_affect_writes_until_they_are_healed() -> Result<()> {
 
 #[test]
 fn five_masters_survive_the_loss_of_two() -> Result<()> {
-    let lab = TestLab::up(5, &[])?;
+    let lab = TestLab::start(5, &[])?;
     let nodes = lab.lab().status()?.nodes;
     ensure!(nodes.iter().all(|n| n.vote == "voter"), "{nodes:?}");
     let leader = lab.leader()?;
@@ -260,8 +260,8 @@ fn five_masters_survive_the_loss_of_two() -> Result<()> {
         "master-1"
     };
     lab.run("kill", &[&leader, other])?;
-    let next = another_leader(&lab, &leader)?;
-    create(&lab, &next, "a")?;
+    let next = wait_for_new_leader(&lab, &leader)?;
+    create_config_map(&lab, &next, "a")?;
     lab.run("heal", &[])?;
     lab.kubectl(&leader, &["get", "configmap", "a"])?;
     Ok(())
@@ -269,12 +269,17 @@ fn five_masters_survive_the_loss_of_two() -> Result<()> {
 
 #[test]
 fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()> {
-    let lab = TestLab::up(1, &[])?;
-    create(&lab, "lab", "a")?;
-    let again = process::kontiki()?;
+    let lab = TestLab::start(1, &[])?;
+    create_config_map(&lab, "lab", "a")?;
+    let program = process::kontiki_path()?;
     let args = ["lab", "up", "--masters", "1", "--dir"];
     let dir = lab.path().display().to_string();
-    let up = || process::run(&again.display().to_string(), &[&args[..], &[&dir]].concat());
+    let up = || {
+        process::run(
+            &program.display().to_string(),
+            &[&args[..], &[&dir]].concat(),
+        )
+    };
     let running = up().expect_err("the lab is running");
     ensure!(
         running.to_string().contains("already running in"),
@@ -291,7 +296,7 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
     );
 
     up()?;
-    create(&lab, "lab", "b")?;
+    create_config_map(&lab, "lab", "b")?;
     let supervisor: serde_json::Value =
         serde_json::from_slice(&std::fs::read(lab.path().join("supervisor.json"))?)?;
     let pid = supervisor["pid"].as_u64().context("a process")?;
@@ -314,7 +319,7 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
 
 #[test]
 fn heal_does_not_wait_for_a_removed_master_and_it_can_join_again() -> Result<()> {
-    let lab = TestLab::up(3, &[])?;
+    let lab = TestLab::start(3, &[])?;
     let leader = lab.leader()?;
     let removed = if leader == "master-3" {
         "master-2"

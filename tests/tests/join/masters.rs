@@ -9,23 +9,23 @@ use kontiki_tests::master::TestMaster;
 use kontiki_tests::worker::TestWorker;
 use kontiki_tests::{process, wait};
 
-use super::{HASH, files, join_line, master, strs, value};
+use super::{CA_HASH_FLAG, as_strs, files_under, join_args, option_value, start_master};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_master_of_another_version_or_cluster_is_refused() -> Result<()> {
-    let program = process::kontiki()?;
+    let program = process::kontiki_path()?;
     let _host = TestHost::enter()?;
-    let first = master(1, &[])?;
-    let line = join_line(&first, "server")?;
+    let first = start_master(1, &[])?;
+    let line = join_args(&first, "server")?;
     // The cluster checks the version too, and does not rely on the joining master's own check.
     let body = r#"{"name": "m2", "version": "v1.99.0", "peerAddress": "192.0.2.102:2380"}"#;
     std::fs::write(first.path("body.json"), body)?;
     let ca = first.path("config/pki/ca.crt").display().to_string();
     let file = first.path("body.json").display().to_string();
     let server = format!("https://{}", first.endpoint());
-    let credentials = ["--token", value(&line, "--token")];
+    let credentials = ["--token", option_value(&line, "--token")];
     let connection = ["--server", &server, "--certificate-authority", &ca];
     let raw = ["create", "--raw", "/kontiki/v1/servers", "-f", &file];
     let out = process::output("kubectl", &[&connection[..], &credentials, &raw].concat())?;
@@ -39,15 +39,15 @@ fn a_master_of_another_version_or_cluster_is_refused() -> Result<()> {
     let mut other_cluster = TestMaster::new(&program, 3)?;
     other_cluster.start(&["server"])?;
     other_cluster.stop()?;
-    let text = other_cluster.run_failing(&strs(&line))?;
+    let text = other_cluster.run_failing(&as_strs(&line))?;
     assert!(text.contains("holds a member of another cluster"), "{text}");
     other_cluster.start(&["server"])?;
     other_cluster.wait_members(&["m3 voter"])
 }
 
 #[test]
-fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
-    let program = process::kontiki()?;
+fn masters_are_added_replaced_and_removed() -> Result<()> {
+    let program = process::kontiki_path()?;
     let _host = TestHost::enter()?;
     let mut m1 = TestMaster::new(&program, 1)?;
     m1.start(&["server", "--cluster-domain", "example.test"])?;
@@ -55,8 +55,8 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
     assert!(text.contains("it is the only master"), "{text}");
 
     let mut m2 = TestMaster::new(&program, 2)?;
-    let line = join_line(&m1, "server")?;
-    m2.start(&strs(&line))?;
+    let line = join_args(&m1, "server")?;
+    m2.start(&as_strs(&line))?;
     // The second master stays a learner: two voters tolerate no more failures than one.
     m1.wait_members(&["m1 voter", "m2 learner"])?;
     m1.kubectl(&["create", "configmap", "before", "--from-literal=a=b"])?;
@@ -67,17 +67,20 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
 
     let mut m3 = TestMaster::new(&program, 3)?;
     // Any member can serve the join, and unreachable addresses are skipped.
-    let another = join_line(&m2, "server")?;
-    let (token, pin) = (value(&another, "--token"), value(&another, HASH));
-    let at2 = m2.endpoint();
+    let another = join_args(&m2, "server")?;
+    let (token, pin) = (
+        option_value(&another, "--token"),
+        option_value(&another, CA_HASH_FLAG),
+    );
+    let m2_endpoint = m2.endpoint();
     m3.start(&[
         "join",
         "192.0.2.199:6443",
-        &at2,
+        &m2_endpoint,
         "--server",
         "--token",
         token,
-        HASH,
+        CA_HASH_FLAG,
         pin,
     ])?;
     m2.wait_members(&["m1 voter", "m2 voter", "m3 voter"])?;
@@ -106,13 +109,13 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
 
     // A joined master restarts with the same command even after the token is deleted, or with
     // `server`.
-    let id = value(&line, "--token")
+    let id = option_value(&line, "--token")
         .split_once('.')
         .context("a token")?
         .0;
     m1.kontiki(&["token", "delete", id])?;
     m2.stop()?;
-    m2.start(&strs(&line))?;
+    m2.start(&as_strs(&line))?;
     m1.wait_members(&["m1 voter", "m2 voter", "m3 voter"])?;
     m2.kill()?;
     m2.start(&["server"])?;
@@ -126,13 +129,13 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
     m2.start(&["server"])?;
 
     // A machine that lost its disk joins again with its name and address.
-    let old = id_of(&m1, "m3")?;
+    let old = member_id(&m1, "m3")?;
     m3.kill()?;
     m3.wipe()?;
-    let line = join_line(&m1, "server")?;
-    m3.start(&strs(&line))?;
+    let line = join_args(&m1, "server")?;
+    m3.start(&as_strs(&line))?;
     m1.wait_members(&["m1 voter", "m2 voter", "m3 voter"])?;
-    assert_ne!(id_of(&m1, "m3")?, old);
+    assert_ne!(member_id(&m1, "m3")?, old);
     assert!(
         m3.kubectl(&["get", "configmap", "after"])?
             .contains("after")
@@ -155,7 +158,7 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
     let id = learner.context("there is no learner")?["id"]
         .as_str()
         .context("text")?;
-    let (voter, learner) = if id_of(&a, a.name())?.contains(id) {
+    let (voter, learner) = if member_id(&a, a.name())?.contains(id) {
         (&b, &a)
     } else {
         (&a, &b)
@@ -168,7 +171,7 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
 
 #[test]
 fn a_master_without_its_store_or_its_keys_gets_an_explanation() -> Result<()> {
-    let program = process::kontiki()?;
+    let program = process::kontiki_path()?;
     let _host = TestHost::enter()?;
     let mut master = TestMaster::new(&program, 1)?;
     master.start(&["server"])?;
@@ -176,7 +179,7 @@ fn a_master_without_its_store_or_its_keys_gets_an_explanation() -> Result<()> {
     std::fs::rename(master.path("config/pki"), master.path("pki"))?;
     let text = master.run_failing(&["server"])?;
     assert!(text.contains("the cluster's keys are not in"), "{text}");
-    assert_eq!(files(&master, "config/pki"), Vec::<String>::new());
+    assert_eq!(files_under(&master, "config/pki"), Vec::<String>::new());
     std::fs::rename(master.path("pki"), master.path("config/pki"))?;
     std::fs::rename(master.path("data/store"), master.path("store"))?;
     let text = master.run_failing(&["server"])?;
@@ -187,7 +190,7 @@ fn a_master_without_its_store_or_its_keys_gets_an_explanation() -> Result<()> {
         text.contains("holds the keys of a cluster, but there is nothing in"),
         "{text}"
     );
-    assert_eq!(files(&master, "data"), Vec::<String>::new());
+    assert_eq!(files_under(&master, "data"), Vec::<String>::new());
     std::fs::rename(master.path("store"), master.path("data-away/store"))?;
     let _ = std::fs::remove_dir_all(master.path("data"));
     std::fs::rename(master.path("data-away"), master.path("data"))?;
@@ -196,23 +199,23 @@ fn a_master_without_its_store_or_its_keys_gets_an_explanation() -> Result<()> {
 
 #[test]
 fn without_a_ca_hash_the_token_authenticates_the_cluster() -> Result<()> {
-    let program = process::kontiki()?;
+    let program = process::kontiki_path()?;
     let _host = TestHost::enter()?;
     let mut first = TestMaster::new(&program, 1)?;
     first.start(&["server"])?;
-    let (at, line) = (first.endpoint(), join_line(&first, "server")?);
-    let token = value(&line, "--token");
+    let (endpoint, line) = (first.endpoint(), join_args(&first, "server")?);
+    let token = option_value(&line, "--token");
     let mut second = TestMaster::new(&program, 2)?;
     let skip = "--discovery-token-unsafe-skip-ca-verification";
     let id = token.split_once('.').context("a token")?.0;
     let forged = format!("{id}.0123456789abcdef");
-    let text = second.run_failing(&["join", &at, "--server", "--token", &forged, skip])?;
+    let text = second.run_failing(&["join", &endpoint, "--server", "--token", &forged, skip])?;
     assert!(text.contains("not signed with token"), "{text}");
-    second.start(&["join", &at, "--server", "--token", token, skip])?;
+    second.start(&["join", &endpoint, "--server", "--token", token, skip])?;
     first.wait_members(&["m1 voter", "m2 learner"])
 }
 
-fn id_of(m: &TestMaster, name: &str) -> Result<String> {
+fn member_id(m: &TestMaster, name: &str) -> Result<String> {
     let members = m.members()?;
     let found = members.iter().find(|m| m["name"] == name);
     Ok(found.context("there is no such member")?["id"].to_string())
@@ -228,8 +231,8 @@ fn leader(m: &TestMaster) -> Result<String> {
 }
 
 #[test]
-fn masters_reach_the_pods_of_one_that_runs_some_by_tunnel() -> Result<()> {
-    let program = process::kontiki()?;
+fn a_master_reaches_the_pods_of_another_master_through_a_tunnel() -> Result<()> {
+    let program = process::kontiki_path()?;
     let _host = TestHost::enter()?;
     // Dropping the worker removes everything that its pods have created.
     let mut first = TestWorker::new(&program, 1)?;
@@ -239,7 +242,7 @@ fn masters_reach_the_pods_of_one_that_runs_some_by_tunnel() -> Result<()> {
         let args = [args, &["--config-dir", &config]].concat();
         process::run(&program.display().to_string(), &args)
     };
-    first.wait(DEADLINE, || {
+    first.wait_until(DEADLINE, || {
         run_with_kubeconfig(&["status", "--quiet"]).map(drop)
     })?;
     let create = ["token", "create", "--role", "server"];

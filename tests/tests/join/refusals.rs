@@ -10,13 +10,13 @@ use kontiki_tests::process;
 use kontiki_tests::worker::TestWorker;
 use serde_json::json;
 
-use super::{HASH, files, join_line, master, strs, value};
+use super::{CA_HASH_FLAG, as_strs, files_under, join_args, option_value, start_master};
 
 /// Options with which a join is refused, and the reason that is given.
 type OptionsAndReason<'a> = (&'a [&'a str], &'a str);
 
 /// The command with these options replaced, or appended if it lacks them.
-fn with(line: &[String], options: &[&str]) -> Vec<String> {
+fn with_options(line: &[String], options: &[&str]) -> Vec<String> {
     let mut line = line.to_vec();
     for pair in options.chunks(2) {
         match line.iter().position(|w| w == pair[0]) {
@@ -42,29 +42,32 @@ fn check_refusals(
             "the cluster does not know token abcdef",
         ),
         (&["--token", other_role.0], other_role.1),
-        (&["--token", EXPIRED], "expired at 2020-01-01T00:00:00Z"),
         (
-            &[HASH, &pin],
+            &["--token", EXPIRED_TOKEN],
+            "expired at 2020-01-01T00:00:00Z",
+        ),
+        (
+            &[CA_HASH_FLAG, &pin],
             "either this is another cluster, or the pin is mistyped",
         ),
         (&["--cluster-cidr", "10.50.0.0/16"], range),
     ];
     for (options, want) in common.iter().chain(specific) {
-        let text = machine.run_failing(&strs(&with(line, options)))?;
+        let text = machine.run_failing(&as_strs(&with_options(line, options)))?;
         ensure!(text.contains(want), "{want}: {text}");
         ensure!(text.trim().lines().count() <= 2, "{text}");
-        let left = ["data", "config"].map(|d| files(machine, d)).concat();
+        let left = ["data", "config"].map(|d| files_under(machine, d)).concat();
         ensure!(left.is_empty(), "{want}: {left:?}");
     }
     Ok(())
 }
 
-const EXPIRED: &str = "expire.0123456789abcdef";
+const EXPIRED_TOKEN: &str = "expire.0123456789abcdef";
 
 #[test]
 fn refused_joins_say_why_and_leave_nothing_behind() -> Result<()> {
     let _host = TestHost::enter()?;
-    let m = master(1, &[])?;
+    let m = start_master(1, &[])?;
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": "bootstrap-token-expire", "namespace": "kube-system"},
         "stringData": {"token-id": "expire", "token-secret": "0123456789abcdef", "expiration": "2020-01-01T00:00:00Z",
@@ -72,12 +75,12 @@ fn refused_joins_say_why_and_leave_nothing_behind() -> Result<()> {
     std::fs::write(m.path("secret.json"), secret.to_string())?;
     let file = m.path("secret.json").display().to_string();
     m.kubectl(&["apply", "-f", &file])?;
-    let (server, worker) = (join_line(&m, "server")?, join_line(&m, "worker")?);
-    let token = |line| value(line, "--token");
+    let (server, worker) = (join_args(&m, "server")?, join_args(&m, "worker")?);
+    let token = |line| option_value(line, "--token");
 
-    let mut existing = TestWorker::new(&process::kontiki()?, 1)?;
-    existing.start(&strs(&worker), &m)?;
-    let new = TestWorker::new(&process::kontiki()?, 2)?;
+    let mut existing = TestWorker::new(&process::kontiki_path()?, 1)?;
+    existing.start(&as_strs(&worker), &m)?;
+    let new = TestWorker::new(&process::kontiki_path()?, 2)?;
     let address = existing.address().to_string();
     let specific: [OptionsAndReason<'_>; 2] = [
         (
@@ -95,17 +98,17 @@ fn refused_joins_say_why_and_leave_nothing_behind() -> Result<()> {
     );
     check_refusals(&new, &worker, other_role, &specific)?;
 
-    let mut new = TestMaster::new(&process::kontiki()?, 2)?;
-    let taken = "is a running member";
+    let mut new = TestMaster::new(&process::kontiki_path()?, 2)?;
+    let in_use_reason = "is a running member";
     let specific: [OptionsAndReason<'_>; 2] = [
-        (&["--node-name", "m1"], taken),
-        (&["--peer-address", "192.0.2.101"], taken),
+        (&["--node-name", "m1"], in_use_reason),
+        (&["--peer-address", "192.0.2.101"], in_use_reason),
     ];
-    let make = "make one for masters with `kontiki token create --role server`";
-    check_refusals(&new, &server, (token(&worker), make), &specific)?;
-    let unreachable = with(&server, &["join", "192.0.2.199:6443"]);
-    let text = new.run_failing(&strs(&unreachable))?;
+    let wrong_role_hint = "make one for masters with `kontiki token create --role server`";
+    check_refusals(&new, &server, (token(&worker), wrong_role_hint), &specific)?;
+    let unreachable = with_options(&server, &["join", "192.0.2.199:6443"]);
+    let text = new.run_failing(&as_strs(&unreachable))?;
     ensure!(text.contains("cannot fetch cluster-info"), "{text}");
-    new.start(&strs(&server))?;
+    new.start(&as_strs(&server))?;
     m.wait_members(&["m1 voter", "m2 learner"])
 }

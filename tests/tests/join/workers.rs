@@ -10,12 +10,12 @@ use kontiki_tests::master::TestMaster;
 use kontiki_tests::worker::TestWorker;
 use kontiki_tests::{process, wait};
 
-use super::{join_line, master, strs};
+use super::{as_strs, join_args, start_master};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The network links and firewall rules that a node creates in its network namespace.
-fn leftovers() -> Result<String> {
+fn links_and_nft_tables() -> Result<String> {
     let links = process::run("ip", &["-brief", "link"])?;
     let tables = process::run("nft", &["list", "tables"])?;
     Ok(links + &tables)
@@ -24,7 +24,7 @@ fn leftovers() -> Result<String> {
 /// Runs an idle pod on the worker.
 fn run_pod(master: &TestMaster, worker: &str, name: &str) -> Result<()> {
     let image = kontiki_containerd::pause::IMAGE;
-    let on =
+    let overrides =
         format!(r#"{{"spec": {{"nodeName": "{worker}", "terminationGracePeriodSeconds": 1}}}}"#);
     let image = format!("--image={image}");
     master.kubectl(&[
@@ -33,7 +33,7 @@ fn run_pod(master: &TestMaster, worker: &str, name: &str) -> Result<()> {
         &image,
         "--image-pull-policy=Never",
         "--overrides",
-        &on,
+        &overrides,
     ])?;
     let ready = ["wait", "--for=condition=Ready", "--timeout=60s"];
     master.kubectl(&[&ready[..], &[&format!("pod/{name}")]].concat())?;
@@ -59,11 +59,11 @@ fn run_static_pod(master: &TestMaster, worker: &TestWorker) -> Result<()> {
 #[test]
 fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     let _host = TestHost::enter()?;
-    let server = master(1, &["--cluster-domain", "example.test"])?;
-    let before = leftovers()?;
-    let line = join_line(&server, "worker")?;
-    let mut worker = TestWorker::new(&process::kontiki()?, 1)?;
-    worker.start(&strs(&line), &server)?;
+    let server = start_master(1, &["--cluster-domain", "example.test"])?;
+    let before = links_and_nft_tables()?;
+    let line = join_args(&server, "worker")?;
+    let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
+    worker.start(&as_strs(&line), &server)?;
     let document = std::fs::read_to_string(worker.path("data/cluster.json"))?;
     ensure!(document.contains("example.test"), "{document}");
 
@@ -79,7 +79,7 @@ fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     let id = line[3].split_once('.').context("a token")?.0;
     server.kontiki(&["token", "delete", id])?;
     worker.kill()?;
-    worker.start(&strs(&line), &server)?;
+    worker.start(&as_strs(&line), &server)?;
     worker.stop()?;
     let renamed = worker.run_failing(&["agent", "--node-name", "other"])?;
     ensure!(renamed.contains("has joined as w1"), "{renamed}");
@@ -99,36 +99,40 @@ fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     worker.wait_for_exit()?;
     ensure!(server.kubectl(&["get", "nodes", "-o", "name"])?.is_empty());
     ensure!(worker.files().is_empty(), "{:?}", worker.files());
-    ensure!(leftovers()? == before, "{}", leftovers()?);
+    ensure!(
+        links_and_nft_tables()? == before,
+        "{}",
+        links_and_nft_tables()?
+    );
 
     // Nothing is left on the machine.
     let text = worker.run_failing(&["agent"])?;
     ensure!(text.contains("is not a worker yet"), "{text}");
     let text = worker.run_failing(&["leave"])?;
     ensure!(text.contains("holds no worker"), "{text}");
-    worker.start(&strs(&join_line(&server, "worker")?), &server)?;
+    worker.start(&as_strs(&join_args(&server, "worker")?), &server)?;
     Ok(())
 }
 
 #[test]
 fn a_foreign_data_directory_is_not_changed_by_a_join() -> Result<()> {
     let _host = TestHost::enter()?;
-    let server = master(1, &[])?;
-    let line = join_line(&server, "worker")?;
-    let mut worker = TestWorker::new(&process::kontiki()?, 1)?;
-    worker.start(&strs(&line), &server)?;
-    let mut other = master(2, &[])?;
-    let others = join_line(&other, "worker")?;
-    let text = worker.run_failing(&strs(&others))?;
+    let server = start_master(1, &[])?;
+    let line = join_args(&server, "worker")?;
+    let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
+    worker.start(&as_strs(&line), &server)?;
+    let mut other = start_master(2, &[])?;
+    let other_cluster_args = join_args(&other, "worker")?;
+    let text = worker.run_failing(&as_strs(&other_cluster_args))?;
     ensure!(text.contains("a node is already running in"), "{text}");
     worker.stop()?;
-    let text = worker.run_failing(&strs(&others))?;
+    let text = worker.run_failing(&as_strs(&other_cluster_args))?;
     ensure!(text.contains("holds a worker of another cluster"), "{text}");
     let text = worker.run_failing(&["server"])?;
     ensure!(text.contains("start it with `kontiki agent`"), "{text}");
     worker.start(&["agent"], &server)?;
     other.stop()?;
-    let text = other.run_failing(&strs(&line))?;
+    let text = other.run_failing(&as_strs(&line))?;
     ensure!(text.contains("belong to a master"), "{text}");
     Ok(())
 }
@@ -136,8 +140,8 @@ fn a_foreign_data_directory_is_not_changed_by_a_join() -> Result<()> {
 #[test]
 fn an_interrupted_join_starts_over_and_a_discovery_file_replaces_the_ca_hash() -> Result<()> {
     let _host = TestHost::enter()?;
-    let server = master(1, &[])?;
-    let line = join_line(&server, "worker")?;
+    let server = start_master(1, &[])?;
+    let line = join_args(&server, "worker")?;
     let info = ["get", "configmap", "-n", "kube-public", "cluster-info"];
     let text = server.kubectl(&[&info[..], &["-o", "jsonpath={.data.kubeconfig}"]].concat())?;
     std::fs::write(server.path("cluster-info"), text)?;
@@ -145,7 +149,7 @@ fn an_interrupted_join_starts_over_and_a_discovery_file_replaces_the_ca_hash() -
     let join = ["join", "--discovery-file", &file, "--token", &line[3]];
 
     // The state of a join that was interrupted between getting its certificate and recording it.
-    let mut worker = TestWorker::new(&process::kontiki()?, 1)?;
+    let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
     worker.start(&join, &server)?;
     worker.kill()?;
     std::fs::remove_file(worker.path("data/cluster.json"))?;
@@ -164,23 +168,23 @@ fn an_interrupted_join_starts_over_and_a_discovery_file_replaces_the_ca_hash() -
 #[test]
 fn certificates_are_renewed_while_everything_runs() -> Result<()> {
     let _host = TestHost::enter()?;
-    let server = master(1, &["--cluster-signing-duration", "20s"])?;
-    let mut worker = TestWorker::new(&process::kontiki()?, 1)?;
-    worker.start(&strs(&join_line(&server, "worker")?), &server)?;
+    let server = start_master(1, &["--cluster-signing-duration", "20s"])?;
+    let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
+    worker.start(&as_strs(&join_args(&server, "worker")?), &server)?;
     run_pod(&server, "w1", "pause")?;
-    let ends = |name: &str| -> Result<i64> {
+    let not_after = |name: &str| -> Result<i64> {
         let text = std::fs::read_to_string(worker.path("config/pki").join(name))?;
-        Ok(Validity::of(&text)?.not_after.as_second())
+        Ok(Validity::from_pem(&text)?.not_after.as_second())
     };
     let names = ["kubelet-client.pem", "kubelet-server.pem"];
     let mut first = Vec::new();
     for name in names {
-        first.push(wait::until("a certificate", DEADLINE, || ends(name))?);
+        first.push(wait::until("a certificate", DEADLINE, || not_after(name))?);
     }
     for (name, first) in names.into_iter().zip(first) {
         // Waits beyond the validity of the first certificate.
         wait::until("renewed certificates", 2 * DEADLINE, || {
-            let now = ends(name)?;
+            let now = not_after(name)?;
             ensure!(
                 now > first + 20,
                 "{name} ends at {now}, and the first at {first}"
@@ -195,17 +199,17 @@ fn certificates_are_renewed_while_everything_runs() -> Result<()> {
 }
 
 #[test]
-fn a_worker_finds_its_masters_when_the_one_that_it_knew_is_gone() -> Result<()> {
+fn a_worker_uses_the_other_masters_after_its_first_master_is_lost() -> Result<()> {
     let _host = TestHost::enter()?;
-    let mut m1 = master(1, &[])?;
-    let line = join_line(&m1, "worker")?;
-    let mut worker = TestWorker::new(&process::kontiki()?, 1)?;
-    worker.start(&strs(&line), &m1)?;
+    let mut m1 = start_master(1, &[])?;
+    let line = join_args(&m1, "worker")?;
+    let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
+    worker.start(&as_strs(&line), &m1)?;
     let mut others = Vec::new();
     for n in [2, 3] {
-        let line = join_line(&m1, "server")?;
-        let mut server = TestMaster::new(&process::kontiki()?, n)?;
-        server.start(&[&strs(&line)[..], &["--controllers", "*"]].concat())?;
+        let line = join_args(&m1, "server")?;
+        let mut server = TestMaster::new(&process::kontiki_path()?, n)?;
+        server.start(&[&as_strs(&line)[..], &["--controllers", "*"]].concat())?;
         others.push(server);
     }
     others[0].wait_members(&["m1 voter", "m2 voter", "m3 voter"])?;

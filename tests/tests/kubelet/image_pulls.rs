@@ -10,11 +10,11 @@ use kontiki_api::catalogue::known;
 use kontiki_tests::registry::{Images, Registry};
 use serde_json::{Value, json};
 
-use super::{IMAGE, TestNode, busybox_image, is_ready};
+use super::{IMAGE, KubeletFixture, build_busybox_image, is_ready};
 
 /// Creates a pod whose image comes from the registry.
-pub(super) fn put_pod(
-    node: &TestNode,
+pub(super) fn put_pod_with_image(
+    node: &KubeletFixture,
     image: &str,
     name: &str,
     policy: &str,
@@ -33,13 +33,13 @@ pub(super) fn put_pod(
 }
 
 /// Waits until the image of a pod cannot be pulled, and removes the pod. Returns the message of its status.
-fn refused(node: &TestNode, image: &str, name: &str) -> Result<String> {
+fn wait_for_pull_failure(node: &KubeletFixture, image: &str, name: &str) -> Result<String> {
     let waiting = |p: &Value| p["status"]["containerStatuses"][0]["state"]["waiting"].clone();
-    let pod = node.wait(name, "had no image", |p| {
+    let pod = node.wait_for_pod(name, "had no image", |p| {
         waiting(p)["reason"] == "ImagePullBackOff"
     })?;
-    node.delete(name, 0)?;
-    node.wait_gone(name)?;
+    node.delete_pod(name, 0)?;
+    node.wait_for_pod_removal(name)?;
     let message = waiting(&pod)["message"].as_str().map(str::to_owned);
     let message = message.context("the waiting state has no message")?;
     let start = format!("Back-off pulling image {image:?}: ErrImagePull: ");
@@ -48,12 +48,12 @@ fn refused(node: &TestNode, image: &str, name: &str) -> Result<String> {
     Ok(message)
 }
 
-pub(super) fn images_are_pulled(node: &TestNode) -> Result<()> {
+pub(super) fn images_are_pulled(node: &KubeletFixture) -> Result<()> {
     // containerd does not fetch layers that it already has, so this image gets a unique layer.
     let dir = node.dir.path().join("registry");
     std::fs::create_dir_all(dir.join("image/root"))?;
     std::fs::write(dir.join("image/root/pulled"), "from the registry")?;
-    let images = Images::open(&busybox_image(&dir)?)?;
+    let images = Images::open(&build_busybox_image(&dir)?)?;
     let serve = Registry::serve(images, (Ipv4Addr::LOCALHOST, 0).into());
     let registry = node.executor.block_on(serve)?;
     // containerd uses plain HTTP for registries on loopback.
@@ -68,32 +68,32 @@ pub(super) fn images_are_pulled(node: &TestNode) -> Result<()> {
     let secret = json!({"metadata": metadata, "data": data});
     node.api.put(known::secrets(), secret);
 
-    put_pod(node, &image, "anonymous", "Always", None);
-    refused(node, &image, "anonymous")?;
+    put_pod_with_image(node, &image, "anonymous", "Always", None);
+    wait_for_pull_failure(node, &image, "anonymous")?;
     registry.set_truncates_blobs(true);
-    put_pod(node, &image, "interrupted", "Always", Some("registry"));
-    refused(node, &image, "interrupted")?;
+    put_pod_with_image(node, &image, "interrupted", "Always", Some("registry"));
+    wait_for_pull_failure(node, &image, "interrupted")?;
     registry.set_truncates_blobs(false);
-    put_pod(node, &image, "allowed", "Always", Some("registry"));
-    node.wait("allowed", "became ready", is_ready)?;
+    put_pod_with_image(node, &image, "allowed", "Always", Some("registry"));
+    node.wait_for_pod("allowed", "became ready", is_ready)?;
     // The image is on the node now, but a pod without the credentials must not use it.
-    put_pod(node, &image, "stranger", "IfNotPresent", None);
-    refused(node, &image, "stranger")?;
-    put_pod(node, &image, "second", "IfNotPresent", Some("registry"));
-    node.wait("second", "became ready", is_ready)?;
+    put_pod_with_image(node, &image, "stranger", "IfNotPresent", None);
+    wait_for_pull_failure(node, &image, "stranger")?;
+    put_pod_with_image(node, &image, "second", "IfNotPresent", Some("registry"));
+    node.wait_for_pod("second", "became ready", is_ready)?;
     for name in ["allowed", "second"] {
-        node.delete(name, 1)?;
-        node.wait_gone(name)?;
+        node.delete_pod(name, 1)?;
+        node.wait_for_pod_removal(name)?;
     }
     Ok(())
 }
 
 /// A corrupt layer is refused. Then two pods pull the intact image from a mirror at the same time, by its tag and by its digest.
-pub(super) fn images_are_verified_and_pulled_from_mirrors(node: &TestNode) -> Result<()> {
+pub(super) fn images_are_verified_and_pulled_from_mirrors(node: &KubeletFixture) -> Result<()> {
     let dir = node.dir.path().join("mirror");
     std::fs::create_dir_all(dir.join("image/root"))?;
     std::fs::write(dir.join("image/root/mirrored"), "from the mirror")?;
-    let archive = busybox_image(&dir)?;
+    let archive = build_busybox_image(&dir)?;
     let images = Images::open(&archive)?;
     let digest = images
         .digest_of("busybox:test")
@@ -101,7 +101,10 @@ pub(super) fn images_are_verified_and_pulled_from_mirrors(node: &TestNode) -> Re
         .to_owned();
     let serve = Registry::serve(images, (Ipv4Addr::LOCALHOST, 0).into());
     let mirror = node.executor.block_on(serve)?;
-    let settings = node.runtime.registries.join("registry.invalid");
+    let settings = node
+        .containerd_config
+        .registries_dir
+        .join("registry.invalid");
     std::fs::create_dir_all(&settings)?;
     let hosts = format!(
         "[host.\"http://{}\"]\ncapabilities = [\"pull\", \"resolve\"]\n",
@@ -115,22 +118,22 @@ pub(super) fn images_are_verified_and_pulled_from_mirrors(node: &TestNode) -> Re
     corrupt[intact.len() / 2] ^= 1;
     std::fs::write(&archive, corrupt)?;
     let by_tag = "registry.invalid/busybox:test";
-    put_pod(node, by_tag, "corrupt", "Always", None);
-    let message = refused(node, by_tag, "corrupt")?;
+    put_pod_with_image(node, by_tag, "corrupt", "Always", None);
+    let message = wait_for_pull_failure(node, by_tag, "corrupt")?;
     ensure!(message.contains("unexpected commit digest"), "{message}");
     std::fs::write(&archive, intact)?;
 
     let by_digest = format!("registry.invalid/busybox@{digest}");
-    put_pod(node, by_tag, "tag", "Always", None);
-    put_pod(node, &by_digest, "digest", "Always", None);
+    put_pod_with_image(node, by_tag, "tag", "Always", None);
+    put_pod_with_image(node, &by_digest, "digest", "Always", None);
     for name in ["tag", "digest"] {
-        let pod = node.wait(name, "became ready", is_ready)?;
+        let pod = node.wait_for_pod(name, "became ready", is_ready)?;
         ensure!(
             pod["status"]["containerStatuses"][0]["imageID"] == by_digest,
             "{pod:#}"
         );
-        node.delete(name, 0)?;
-        node.wait_gone(name)?;
+        node.delete_pod(name, 0)?;
+        node.wait_for_pod_removal(name)?;
     }
     Ok(())
 }

@@ -7,25 +7,28 @@ use anyhow::{Result, ensure};
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::wait::until;
 
-use super::{IMAGE, busybox_image};
+use super::{IMAGE, build_busybox_image};
 
 mod bad_input;
-mod floods;
+mod heavy_load;
 mod parallel_pulls;
 
 const DEADLINE: Duration = Duration::from_secs(120);
 
-fn in_worker(lab: &TestLab, script: &str) -> Result<()> {
-    let out = lab.exec("worker-1").args(["sh", "-ec", script]).output()?;
+fn run_in_worker(lab: &TestLab, script: &str) -> Result<()> {
+    let out = lab
+        .exec_command("worker-1")
+        .args(["sh", "-ec", script])
+        .output()?;
     ensure!(out.status.success(), "{script}: {out:?}");
     Ok(())
 }
 
 fn import_image(lab: &TestLab) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let archive = busybox_image(dir.path())?;
+    let archive = build_busybox_image(dir.path())?;
     until("the image is imported", DEADLINE, || {
-        let mut import = lab.exec("worker-1");
+        let mut import = lab.exec_command("worker-1");
         let out = import
             .args(["kontiki", "image", "import"])
             .arg(&archive)
@@ -35,14 +38,14 @@ fn import_image(lab: &TestLab) -> Result<()> {
     })
 }
 
-fn run(lab: &TestLab, name: &str, script: &str) -> Result<()> {
+fn run_pod(lab: &TestLab, name: &str, script: &str) -> Result<()> {
     let image = format!("--image={IMAGE}");
     let run = ["run", name, &image, "--image-pull-policy=Never", "--"];
     lab.kubectl("lab", &[&run[..], &["sh", "-c", script]].concat())?;
     Ok(())
 }
 
-fn wait(lab: &TestLab, object: &str, fields: &str, expected: &str) -> Result<()> {
+fn wait_for_jsonpath(lab: &TestLab, object: &str, fields: &str, expected: &str) -> Result<()> {
     let output = format!("--output=jsonpath={fields}");
     until(&format!("{object} is {expected}"), DEADLINE, || {
         let found = lab.kubectl("lab", &["get", object, &output])?;
@@ -52,29 +55,29 @@ fn wait(lab: &TestLab, object: &str, fields: &str, expected: &str) -> Result<()>
 }
 
 #[test]
-fn a_node_whose_disk_fills_evicts_the_right_pod_cleans_up_and_goes_on() -> Result<()> {
-    let lab = TestLab::up(1, &["--workers", "1", "--disk-size", "256"])?;
+fn a_node_whose_disk_fills_evicts_the_right_pod_and_recovers() -> Result<()> {
+    let lab = TestLab::start(1, &["--workers", "1", "--disk-size", "256"])?;
     let setting = "evictionPressureTransitionPeriod: 1s";
-    in_worker(&lab, &format!("echo {setting} > /etc/kontiki/config.yaml"))?;
+    run_in_worker(&lab, &format!("echo {setting} > /etc/kontiki/config.yaml"))?;
     lab.run("restart", &["worker-1"])?;
     lab.wait_ready()?;
     import_image(&lab)?;
     let state = "{.status.phase} {.status.containerStatuses[0].restartCount}";
-    run(&lab, "modest", "cat /bin/busybox > /copy; exec sleep 1000")?;
-    wait(&lab, "pod/modest", state, "Running 0")?;
+    run_pod(&lab, "modest", "cat /bin/busybox > /copy; exec sleep 1000")?;
+    wait_for_jsonpath(&lab, "pod/modest", state, "Running 0")?;
 
     // This pod writes until the disk is full.
-    run(&lab, "greedy", "cat /dev/zero > /zeros; exec sleep 1000")?;
-    wait(
+    run_pod(&lab, "greedy", "cat /dev/zero > /zeros; exec sleep 1000")?;
+    wait_for_jsonpath(
         &lab,
         "pod/greedy",
         "{.status.phase} {.status.reason}",
         "Failed Evicted",
     )?;
     let pressure = r#"{.status.conditions[?(@.type=="DiskPressure")].status}"#;
-    wait(&lab, "node/worker-1", pressure, "False")?;
-    in_worker(&lab, "! find /var/lib/kontiki -name zeros | grep .")?;
-    run(&lab, "later", "exec sleep 1000")?;
-    wait(&lab, "pod/later", state, "Running 0")?;
-    wait(&lab, "pod/modest", state, "Running 0")
+    wait_for_jsonpath(&lab, "node/worker-1", pressure, "False")?;
+    run_in_worker(&lab, "! find /var/lib/kontiki -name zeros | grep .")?;
+    run_pod(&lab, "later", "exec sleep 1000")?;
+    wait_for_jsonpath(&lab, "pod/later", state, "Running 0")?;
+    wait_for_jsonpath(&lab, "pod/modest", state, "Running 0")
 }

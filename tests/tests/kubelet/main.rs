@@ -25,12 +25,12 @@ use kontiki_tests::wait::until;
 use serde_json::{Value, json};
 
 const IMAGE: &str = "localhost/busybox:test";
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node with an API server in memory. Dropping it removes everything that it has created.
-struct TestNode {
+struct KubeletFixture {
     dir: tempfile::TempDir,
-    runtime: ContainerdConfig,
+    containerd_config: ContainerdConfig,
     cgroup: String,
     api: FakeApi,
     executor: tokio::runtime::Runtime,
@@ -38,8 +38,8 @@ struct TestNode {
     _host: TestHost,
 }
 
-impl TestNode {
-    fn start() -> Result<TestNode> {
+impl KubeletFixture {
+    fn start() -> Result<KubeletFixture> {
         let host = TestHost::enter()?;
         // The runtime's threads are created here, so they are in the test host's network namespace.
         let executor = tokio::runtime::Builder::new_multi_thread()
@@ -47,13 +47,13 @@ impl TestNode {
             .build()?;
         let dir = tempfile::tempdir()?;
         let mut runtime = ContainerdConfig::new(&dir.path().join("data"), &dir.path().join("run"));
-        runtime.registries = dir.path().join("registries");
-        write_network(&runtime.cni_conf_dir, dir.path())?;
+        runtime.registries_dir = dir.path().join("registries");
+        write_cni_config(&runtime.cni_conf_dir, dir.path())?;
         let containerd_tasks = Tasks::default();
         let cgroup = format!("/{}", host.name());
-        let node = TestNode {
+        let node = KubeletFixture {
             dir,
-            runtime,
+            containerd_config: runtime,
             cgroup,
             api: FakeApi::default(),
             executor,
@@ -61,10 +61,10 @@ impl TestNode {
             _host: host,
         };
         node.executor.block_on(async {
-            Containerd::start(node.runtime.clone(), &node.containerd_tasks).await?;
-            images::ensure_pause_image(&node.runtime).await?;
-            let archive = busybox_image(node.dir.path())?;
-            images::import_file(&node.runtime, &archive).await?;
+            Containerd::start(node.containerd_config.clone(), &node.containerd_tasks).await?;
+            images::ensure_pause_image(&node.containerd_config).await?;
+            let archive = build_busybox_image(node.dir.path())?;
+            images::import_file(&node.containerd_config, &archive).await?;
             Ok::<(), anyhow::Error>(())
         })?;
         Ok(node)
@@ -85,7 +85,7 @@ impl TestNode {
         );
         config.root_dir = self.dir.path().join("kubelet");
         config.pod_logs_dir = self.dir.path().join("logs");
-        config.cri_socket.clone_from(&self.runtime.socket);
+        config.cri_socket.clone_from(&self.containerd_config.socket);
         config.cgroup_root.clone_from(&self.cgroup);
         config.listen = (ADDRESS, 0).into();
         // Disables eviction, because the test machine's disk may be nearly full.
@@ -121,10 +121,15 @@ impl TestNode {
     }
 
     /// Waits until a pod matches. Returns it.
-    fn wait(&self, name: &str, what: &str, good: impl Fn(&Value) -> bool) -> Result<Value> {
-        until(&format!("pod {name} {what}"), WAIT_MAX, || {
+    fn wait_for_pod(
+        &self,
+        name: &str,
+        what: &str,
+        condition: impl Fn(&Value) -> bool,
+    ) -> Result<Value> {
+        until(&format!("pod {name} {what}"), WAIT_TIMEOUT, || {
             let pod = self.pod(name);
-            if good(&pod) {
+            if condition(&pod) {
                 return Ok(pod);
             }
             let events: Vec<String> = self
@@ -142,11 +147,12 @@ impl TestNode {
         })
     }
 
-    fn wait_gone(&self, name: &str) -> Result<()> {
-        self.wait(name, "was removed", Value::is_null).map(drop)
+    fn wait_for_pod_removal(&self, name: &str) -> Result<()> {
+        self.wait_for_pod(name, "was removed", Value::is_null)
+            .map(drop)
     }
 
-    fn delete(&self, name: &str, grace_seconds: i64) -> Result<()> {
+    fn delete_pod(&self, name: &str, grace_seconds: i64) -> Result<()> {
         let client = kontiki_reconcile::Client::new(self.api.api(), "test");
         let options = kontiki_reconcile::client::DeleteOptions {
             grace_period_seconds: Some(grace_seconds),
@@ -160,7 +166,7 @@ impl TestNode {
     fn ctr(&self, args: &[&str]) -> Result<String> {
         let out = Command::new("ctr")
             .arg("--address")
-            .arg(&self.runtime.socket)
+            .arg(&self.containerd_config.socket)
             .args(["--namespace", "k8s.io"])
             .args(args)
             .output()?;
@@ -168,21 +174,21 @@ impl TestNode {
     }
 }
 
-impl Drop for TestNode {
+impl Drop for KubeletFixture {
     fn drop(&mut self) {
         self.executor.block_on(async {
             self.containerd_tasks.stop().await;
-            teardown::remove_all(&self.runtime, false).await;
+            teardown::remove_all(&self.containerd_config, false).await;
         });
         let groups = KernelCgroups::default();
         // Killed processes leave their control group after a moment.
-        let _ = until("the control groups are removed", WAIT_MAX, || {
+        let _ = until("the control groups are removed", WAIT_TIMEOUT, || {
             Ok(Cgroups::remove(&groups, &self.cgroup)?)
         });
     }
 }
 
-fn write_network(dir: &Path, data: &Path) -> Result<()> {
+fn write_cni_config(dir: &Path, data: &Path) -> Result<()> {
     std::fs::create_dir_all(dir)?;
     let list = json!({"cniVersion": "0.4.0", "name": "pods", "plugins": [
         {"type": "bridge", "bridge": "pods0", "isGateway": true, "ipMasq": false, "hairpinMode": true,
@@ -196,7 +202,7 @@ fn write_network(dir: &Path, data: &Path) -> Result<()> {
 }
 
 /// Builds an image archive with the machine's busybox.
-fn busybox_image(dir: &Path) -> Result<PathBuf> {
+fn build_busybox_image(dir: &Path) -> Result<PathBuf> {
     let root = dir.join("image/root/bin");
     std::fs::create_dir_all(&root)?;
     std::fs::copy("/bin/busybox", root.join("busybox"))
@@ -248,7 +254,7 @@ fn http_get(address: &str) -> Result<String> {
     Ok(out)
 }
 
-fn web() -> Value {
+fn web_pod_spec() -> Value {
     json!({
         "terminationGracePeriodSeconds": 1,
         "volumes": [
@@ -277,7 +283,7 @@ fn web() -> Value {
     })
 }
 
-fn put_objects(node: &TestNode) {
+fn put_web_config_and_secret(node: &KubeletFixture) {
     let meta = |name: &str| json!({"name": name, "namespace": "default"});
     node.api.put(
         known::configmaps(),
@@ -291,8 +297,8 @@ fn put_objects(node: &TestNode) {
 
 #[test]
 fn pods_run_with_containerd() -> Result<()> {
-    let node = TestNode::start()?;
-    put_objects(&node);
+    let node = KubeletFixture::start()?;
+    put_web_config_and_secret(&node);
     let kubelet = node.start_kubelet()?;
     a_web_server_becomes_ready(&node)?;
     exit_codes_and_termination_messages_are_reported(&node)?;
@@ -309,9 +315,9 @@ fn pods_run_with_containerd() -> Result<()> {
     Ok(())
 }
 
-fn a_web_server_becomes_ready(node: &TestNode) -> Result<()> {
-    node.put_pod("web", &web());
-    let pod = node.wait("web", "became ready", is_ready)?;
+fn a_web_server_becomes_ready(node: &KubeletFixture) -> Result<()> {
+    node.put_pod("web", &web_pod_spec());
+    let pod = node.wait_for_pod("web", "became ready", is_ready)?;
     ensure!(
         pod["status"]["phase"] == "Running" && pod["status"]["qosClass"] == "Guaranteed",
         "{pod:#}"
@@ -339,7 +345,7 @@ fn a_web_server_becomes_ready(node: &TestNode) -> Result<()> {
     Ok(())
 }
 
-fn exit_codes_and_termination_messages_are_reported(node: &TestNode) -> Result<()> {
+fn exit_codes_and_termination_messages_are_reported(node: &KubeletFixture) -> Result<()> {
     let container = |script: &str| json!({"name": "c", "command": ["sh", "-c", script]});
     let bad = container("echo -n farewell > /dev/termination-log; exit 3");
     node.put_pod(
@@ -350,19 +356,19 @@ fn exit_codes_and_termination_messages_are_reported(node: &TestNode) -> Result<(
         "good",
         &json!({"restartPolicy": "OnFailure", "containers": [container("exit 0")]}),
     );
-    let pod = node.wait("bad", "failed", |p| p["status"]["phase"] == "Failed")?;
+    let pod = node.wait_for_pod("bad", "failed", |p| p["status"]["phase"] == "Failed")?;
     let end = &pod["status"]["containerStatuses"][0]["state"]["terminated"];
     ensure!(
         end["exitCode"] == 3 && end["message"] == "farewell" && end["reason"] == "Error",
         "{end:#}"
     );
-    node.wait("good", "succeeded", |p| p["status"]["phase"] == "Succeeded")?;
+    node.wait_for_pod("good", "succeeded", |p| p["status"]["phase"] == "Succeeded")?;
     Ok(())
 }
 
 /// Without containerd's events each exit would be noticed by the periodic relist, up to 15 seconds later: six such delays exceed
 /// `WAIT_MAX`.
-fn exits_are_noticed_by_events(node: &TestNode) -> Result<()> {
+fn exits_are_noticed_by_events(node: &KubeletFixture) -> Result<()> {
     let step = |name: String| json!({"name": name, "image": IMAGE, "imagePullPolicy": "Never", "command": ["test", "1"]});
     let steps: Vec<Value> = (0..5).map(|n| step(format!("step{n}"))).collect();
     let main = json!({"name": "c", "command": ["test", "1"]});
@@ -370,14 +376,14 @@ fn exits_are_noticed_by_events(node: &TestNode) -> Result<()> {
         "steps",
         &json!({"restartPolicy": "Never", "initContainers": steps, "containers": [main]}),
     );
-    node.wait("steps", "succeeded", |p| {
+    node.wait_for_pod("steps", "succeeded", |p| {
         p["status"]["phase"] == "Succeeded"
     })?;
-    node.delete("steps", 1)?;
-    node.wait_gone("steps")
+    node.delete_pod("steps", 1)?;
+    node.wait_for_pod_removal("steps")
 }
 
-fn kernel_settings_are_read_only(node: &TestNode) -> Result<()> {
+fn kernel_settings_are_read_only(node: &KubeletFixture) -> Result<()> {
     // The script writes back the current value, so the host is unchanged even if the file is
     // writable.
     let write = "f=/proc/sys/kernel/core_pattern; v=$(cat $f); test -n \"$v\" && ! echo \"$v\" > $f && ! test -s /proc/keys";
@@ -386,14 +392,14 @@ fn kernel_settings_are_read_only(node: &TestNode) -> Result<()> {
         "writer",
         &json!({"restartPolicy": "Never", "containers": [container]}),
     );
-    node.wait("writer", "was refused", |p| {
+    node.wait_for_pod("writer", "was refused", |p| {
         p["status"]["phase"] == "Succeeded"
     })?;
-    node.delete("writer", 1)?;
-    node.wait_gone("writer")
+    node.delete_pod("writer", 1)?;
+    node.wait_for_pod_removal("writer")
 }
 
-fn failed_containers_are_restarted(node: &TestNode) -> Result<()> {
+fn failed_containers_are_restarted(node: &KubeletFixture) -> Result<()> {
     let crash = json!({"name": "c", "command": ["sh", "-c", "exit 1"]});
     node.put_pod("crash", &json!({"containers": [crash]}));
     let unhealthy = json!({
@@ -410,26 +416,26 @@ fn failed_containers_are_restarted(node: &TestNode) -> Result<()> {
         &json!({"terminationGracePeriodSeconds": 1, "containers": [missing]}),
     );
     let status = |p: &Value| p["status"]["containerStatuses"][0].clone();
-    node.wait("crash", "was in backoff", |p| {
+    node.wait_for_pod("crash", "was in backoff", |p| {
         status(p)["state"]["waiting"]["reason"] == "CrashLoopBackOff"
     })?;
-    node.wait("unhealthy", "was restarted", |p| {
+    node.wait_for_pod("unhealthy", "was restarted", |p| {
         status(p)["restartCount"].as_u64() > Some(0)
     })?;
-    node.wait("missing", "reported the error", |p| {
+    node.wait_for_pod("missing", "reported the error", |p| {
         status(p)["state"]["waiting"]["reason"] == "CreateContainerConfigError"
     })?;
     for name in ["crash", "unhealthy", "missing"] {
-        node.delete(name, 1)?;
+        node.delete_pod(name, 1)?;
     }
     for name in ["crash", "unhealthy", "missing"] {
-        node.wait_gone(name)?;
+        node.wait_for_pod_removal(name)?;
     }
     Ok(())
 }
 
 /// The kernel's memory limit of a pod's only container.
-fn memory_limit(node: &TestNode, pod: &Value) -> Result<String> {
+fn memory_limit(node: &KubeletFixture, pod: &Value) -> Result<String> {
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
     let uid = text(&pod["metadata"]["uid"]);
     let id = text(&pod["status"]["containerStatuses"][0]["containerID"]);
@@ -443,7 +449,7 @@ fn memory_limit(node: &TestNode, pod: &Value) -> Result<String> {
     Ok(read.context(group)?.trim().to_owned())
 }
 
-fn a_running_pod_is_resized_and_has_an_image_volume(node: &TestNode) -> Result<()> {
+fn a_running_pod_is_resized_and_has_an_image_volume(node: &KubeletFixture) -> Result<()> {
     let limits = |memory: &str| json!({"limits": {"cpu": "100m", "memory": memory}});
     let container = json!({
         "name": "c", "command": ["sh", "-c", "test -L /files/bin/sh && ! touch /files/x && exec sleep 1000"],
@@ -453,24 +459,24 @@ fn a_running_pod_is_resized_and_has_an_image_volume(node: &TestNode) -> Result<(
     let spec =
         json!({"terminationGracePeriodSeconds": 1, "volumes": [volume], "containers": [container]});
     node.put_pod("resized", &spec);
-    let mut pod = node.wait("resized", "became ready", is_ready)?;
+    let mut pod = node.wait_for_pod("resized", "became ready", is_ready)?;
     ensure!(memory_limit(node, &pod)? == (64 << 20).to_string());
     pod["spec"]["containers"][0]["resources"] = limits("96Mi");
     node.api.put(known::pods(), pod);
-    let pod = node.wait("resized", "got more memory", |p| {
+    let pod = node.wait_for_pod("resized", "got more memory", |p| {
         let resources = &p["status"]["containerStatuses"][0]["resources"];
         resources["limits"]["memory"] == "96Mi" && is_ready(p)
     })?;
     ensure!(memory_limit(node, &pod)? == (96 << 20).to_string());
     ensure!(pod["status"]["containerStatuses"][0]["restartCount"] == 0);
-    node.delete("resized", 1)?;
-    node.wait_gone("resized")?;
+    node.delete_pod("resized", 1)?;
+    node.wait_for_pod_removal("resized")?;
     let snapshots = node.ctr(&["snapshots", "ls"])?;
     ensure!(!snapshots.contains("kubelet-"), "{snapshots}");
     Ok(())
 }
 
-fn pods_survive_a_restart_of_the_kubelet(node: &TestNode, kubelet: &Tasks) -> Result<Tasks> {
+fn pods_survive_a_restart_of_the_kubelet(node: &KubeletFixture, kubelet: &Tasks) -> Result<Tasks> {
     let id = |p: &Value| p["status"]["containerStatuses"][0]["containerID"].clone();
     let before = id(&node.pod("web"));
     node.executor.block_on(kubelet.stop());
@@ -485,15 +491,15 @@ fn pods_survive_a_restart_of_the_kubelet(node: &TestNode, kubelet: &Tasks) -> Re
     // A pod that is deleted while the kubelet is down is terminated after the restart.
     node.put_pod("orphan", &json!({"terminationGracePeriodSeconds": 1, "containers": [{"name": "c", "command": ["sleep", "1000"]}]}));
     let kubelet = node.start_kubelet()?;
-    node.wait("orphan", "became ready", is_ready)?;
+    node.wait_for_pod("orphan", "became ready", is_ready)?;
     node.executor.block_on(kubelet.stop());
     node.api.remove(known::pods(), "default", "orphan");
     let kubelet = node.start_kubelet()?;
     node.put_pod("later", &json!({"restartPolicy": "Never", "containers": [{"name": "c", "command": ["sh", "-c", "exit 0"]}]}));
-    node.wait("later", "succeeded", |p| {
+    node.wait_for_pod("later", "succeeded", |p| {
         p["status"]["phase"] == "Succeeded"
     })?;
-    let pod = node.wait("web", "is ready", is_ready)?;
+    let pod = node.wait_for_pod("web", "is ready", is_ready)?;
     ensure!(
         id(&pod) == before && pod["status"]["containerStatuses"][0]["restartCount"] == 0,
         "{pod:#}"
@@ -501,18 +507,18 @@ fn pods_survive_a_restart_of_the_kubelet(node: &TestNode, kubelet: &Tasks) -> Re
     Ok(kubelet)
 }
 
-fn deleted_pods_leave_nothing(node: &TestNode) -> Result<()> {
+fn deleted_pods_leave_nothing(node: &KubeletFixture) -> Result<()> {
     for name in ["web", "bad", "good", "later"] {
-        node.delete(name, 1)?;
+        node.delete_pod(name, 1)?;
     }
     for name in ["web", "bad", "good", "later"] {
-        node.wait_gone(name)?;
+        node.wait_for_pod_removal(name)?;
     }
-    until("everything is removed", WAIT_MAX, || {
+    until("everything is removed", WAIT_TIMEOUT, || {
         let containers = node.ctr(&["containers", "ls", "-q"])?;
         let groups = KernelCgroups::default();
         let pods = format!("{}/kubepods", node.cgroup);
-        let left: Vec<String> = ["", "/burstable", "/besteffort"]
+        let pod_cgroups: Vec<String> = ["", "/burstable", "/besteffort"]
             .iter()
             .flat_map(|class| Cgroups::children(&groups, &format!("{pods}{class}")))
             .filter(|g| g.starts_with("pod"))
@@ -520,10 +526,11 @@ fn deleted_pods_leave_nothing(node: &TestNode) -> Result<()> {
         let files =
             |dir: &str| std::fs::read_dir(node.dir.path().join(dir)).map_or(0, Iterator::count);
         let (dirs, logs) = (files("kubelet/pods"), files("logs"));
-        let nothing = containers.trim().is_empty() && left.is_empty() && dirs == 0 && logs == 0;
+        let is_clean =
+            containers.trim().is_empty() && pod_cgroups.is_empty() && dirs == 0 && logs == 0;
         ensure!(
-            nothing,
-            "left: {containers} {left:?} {dirs} directories {logs} logs"
+            is_clean,
+            "left: {containers} {pod_cgroups:?} {dirs} directories {logs} logs"
         );
         Ok(())
     })

@@ -10,23 +10,26 @@ use kontiki_tests::node::{Role, TestNode};
 use kontiki_tests::{process, wait};
 use serde_json::{Value, json};
 
-use super::{IMAGE, busybox_image};
+use super::{IMAGE, build_busybox_image};
 
 const DEADLINE: Duration = Duration::from_secs(90);
 /// Appends a line to each of 100 files in turn, for ever.
-const WRITE: &str = "while true; do i=100; while [ $i -lt 200 ]; do echo >>/data/$i; i=$((i+1)); done; sleep 0.001; done";
+const WRITER_SCRIPT: &str = "while true; do i=100; while [ $i -lt 200 ]; do echo >>/data/$i; i=$((i+1)); done; sleep 0.001; done";
 
 /// An XFS file system mounted on the node's directory for local volumes.
 struct XfsMount(PathBuf);
 
 impl XfsMount {
     fn new(node: &TestNode) -> Result<XfsMount> {
-        let (image, at) = (node.path("xfs"), node.path("data/kubelet/local-volumes"));
+        let (image, mount_point) = (node.path("xfs"), node.path("data/kubelet/local-volumes"));
         std::fs::File::create(&image)?.set_len(300 << 20)?;
         let image = image.display().to_string();
         process::run("/usr/sbin/mkfs.xfs", &["-q", &image])?;
-        process::run("mount", &["-o", "loop", &image, &at.display().to_string()])?;
-        Ok(XfsMount(at))
+        process::run(
+            "mount",
+            &["-o", "loop", &image, &mount_point.display().to_string()],
+        )?;
+        Ok(XfsMount(mount_point))
     }
 }
 
@@ -51,7 +54,7 @@ fn apply(node: &TestNode, objects: &[Value]) -> Result<()> {
 }
 
 /// A claim and its pod.
-fn workload(name: &str, source: &Value, script: &str) -> [Value; 2] {
+fn claim_and_pod(name: &str, source: &Value, script: &str) -> [Value; 2] {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "100Mi"}}, "dataSource": source});
     let container = json!({"name": "c", "image": IMAGE, "command": ["sh", "-c", script], "volumeMounts": [{"name": "v", "mountPath": "/data"}]});
     let pod = json!({"restartPolicy": "Never", "terminationGracePeriodSeconds": 0, "containers": [container],
@@ -61,7 +64,7 @@ fn workload(name: &str, source: &Value, script: &str) -> [Value; 2] {
 }
 
 /// The sizes of the files of a claim, in the order in which they are written.
-fn sizes(node: &TestNode, claim: &str) -> Result<Vec<u64>> {
+fn file_sizes(node: &TestNode, claim: &str) -> Result<Vec<u64>> {
     let volume = node.kubectl(&["get", "pvc", claim, "-o", "jsonpath={.spec.volumeName}"])?;
     let dir = node.path("data/kubelet/local-volumes").join(volume);
     (100..200)
@@ -70,14 +73,14 @@ fn sizes(node: &TestNode, claim: &str) -> Result<Vec<u64>> {
 }
 
 #[test]
-fn snapshots_and_clones_are_of_one_point_in_time() -> Result<()> {
+fn snapshots_and_clones_are_point_in_time_copies() -> Result<()> {
     let _host = TestHost::enter()?;
-    let node = TestNode::start(&process::kontiki()?, Role::Up)?;
+    let node = TestNode::start(&process::kontiki_path()?, Role::SingleNode)?;
     let disk = XfsMount::new(&node)?;
-    let image = busybox_image(&node.path(""))?;
+    let image = build_busybox_image(&node.path(""))?;
     node.kontiki(&["image", "import", &image.display().to_string()])?;
-    apply(&node, &workload("source", &Value::Null, WRITE))?;
-    wait::until("the pod writes", DEADLINE, || sizes(&node, "source"))?;
+    apply(&node, &claim_and_pod("source", &Value::Null, WRITER_SCRIPT))?;
+    wait::until("the pod writes", DEADLINE, || file_sizes(&node, "source"))?;
 
     let snapshot = json!({"apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot", "metadata": {"name": "s"},
         "spec": {"source": {"persistentVolumeClaimName": "source"}}});
@@ -87,7 +90,7 @@ fn snapshots_and_clones_are_of_one_point_in_time() -> Result<()> {
     let copies = [("restored", from_snapshot), ("clone", from_claim)];
     let workloads = copies
         .iter()
-        .flat_map(|(name, source)| workload(name, source, "test -e /data/199"));
+        .flat_map(|(name, source)| claim_and_pod(name, source, "test -e /data/199"));
     apply(
         &node,
         &Vec::from_iter([snapshot].into_iter().chain(workloads)),
@@ -99,14 +102,14 @@ fn snapshots_and_clones_are_of_one_point_in_time() -> Result<()> {
             node.kubectl(&["get", "events,vs,vsc,pv"])
                 .unwrap_or_default()
         })?;
-        let copied = sizes(&node, name)?;
+        let copied = file_sizes(&node, name)?;
         ensure!(
             copied.is_sorted_by(|a, b| a >= b) && copied[0] - copied[99] <= 1,
             "{name}: {copied:?}"
         );
         wait::until("the pod keeps writing", DEADLINE, || {
             ensure!(
-                sizes(&node, "source")?[99] > copied[0],
+                file_sizes(&node, "source")?[99] > copied[0],
                 "the source volume is still frozen"
             );
             Ok(())

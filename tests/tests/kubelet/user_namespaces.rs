@@ -8,9 +8,9 @@ use kontiki_api::catalogue::known;
 use kontiki_tests::wait::until;
 use serde_json::{Value, json};
 
-use super::{TestNode, WAIT_MAX, is_ready};
+use super::{KubeletFixture, WAIT_TIMEOUT, is_ready};
 
-pub(super) fn root_of_a_pod_is_not_root_of_the_node(node: &TestNode) -> Result<()> {
+pub(super) fn root_of_a_pod_is_not_root_of_the_node(node: &KubeletFixture) -> Result<()> {
     let script = "cat /keys/word /proc/self/uid_map > /data/seen && exec sleep 1000";
     let container = json!({
         "name": "c", "command": ["sh", "-c", script],
@@ -23,9 +23,9 @@ pub(super) fn root_of_a_pod_is_not_root_of_the_node(node: &TestNode) -> Result<(
     let object = node.api.object(known::nodes(), "", "node1");
     let status = &object.context("the node is registered")?["status"];
     if status["runtimeHandlers"][0]["features"]["userNamespaces"] == true {
-        has_other_ids(node)?;
+        check_id_mapping(node)?;
     } else {
-        until("the pod is refused", WAIT_MAX, || {
+        until("the pod is refused", WAIT_TIMEOUT, || {
             let is_refusal = |e: &Value| {
                 e["message"]
                     .to_string()
@@ -36,12 +36,12 @@ pub(super) fn root_of_a_pod_is_not_root_of_the_node(node: &TestNode) -> Result<(
         })?;
         ensure!(node.pod("isolated")["status"]["phase"] == "Pending");
     }
-    node.delete("isolated", 1)?;
-    node.wait_gone("isolated")
+    node.delete_pod("isolated", 1)?;
+    node.wait_for_pod_removal("isolated")
 }
 
-fn has_other_ids(node: &TestNode) -> Result<()> {
-    let pod = node.wait("isolated", "became ready", is_ready)?;
+fn check_id_mapping(node: &KubeletFixture) -> Result<()> {
+    let pod = node.wait_for_pod("isolated", "became ready", is_ready)?;
     let uid = pod["metadata"]["uid"]
         .as_str()
         .context("the pod has no uid")?;

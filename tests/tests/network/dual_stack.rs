@@ -31,7 +31,11 @@ fn addresses(lab: &TestLab, object: &str, path: &str) -> Result<[IpAddr; 2]> {
 }
 
 /// The network and addresses of a pod, as soon as it runs.
-fn find_pod(lab: &TestLab, name: &str, node: &str) -> Result<(NetworkHandle, [IpAddr; 2])> {
+fn wait_for_pod_network(
+    lab: &TestLab,
+    name: &str,
+    node: &str,
+) -> Result<(NetworkHandle, [IpAddr; 2])> {
     let pid = lab.lab().host_pid(node)?;
     wait::until("the pod has a network", DEADLINE, || {
         let ips = addresses(lab, &format!("pod/{name}"), ".status.podIPs[*].ip")?;
@@ -43,8 +47,8 @@ fn find_pod(lab: &TestLab, name: &str, node: &str) -> Result<(NetworkHandle, [Ip
 }
 
 #[test]
-fn pods_services_and_names_have_both_families() -> Result<()> {
-    let lab = TestLab::up(1, &["--workers", "2", "--ip-families", "IPv6,IPv4"])?;
+fn pods_services_and_dns_work_with_both_ip_families() -> Result<()> {
+    let lab = TestLab::start(1, &["--workers", "2", "--ip-families", "IPv6,IPv4"])?;
     let pod = |name: &str, node: &str| {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
             "spec": {"nodeName": node, "containers": [{"name": "c", "image": pause::IMAGE, "imagePullPolicy": "Never",
@@ -65,9 +69,9 @@ fn pods_services_and_names_have_both_families() -> Result<()> {
         lab.kubectl("lab", &["apply", "-f", path])
     })?;
 
-    let (client, _) = find_pod(&lab, "client", "worker-1")?;
-    let (web, pod_ips) = find_pod(&lab, "web", "worker-2")?;
-    let _server = HostnameServer::start_in(&web, IpFamily::V6, PORT)?;
+    let (client, _) = wait_for_pod_network(&lab, "client", "worker-1")?;
+    let (web, pod_ips) = wait_for_pod_network(&lab, "web", "worker-2")?;
+    let _server = HostnameServer::start_with_family(&web, IpFamily::V6, PORT)?;
     let cluster_ips = addresses(&lab, "service/web", ".spec.clusterIPs[*]")?;
     let host_ips = addresses(&lab, "pod/web", ".status.hostIPs[*].ip")?;
     let other_node = addresses(

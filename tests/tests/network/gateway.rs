@@ -38,7 +38,7 @@ fn the_sample_answers_through_an_ingress_and_a_gateway() -> Result<()> {
         concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/web-image"),
         &[],
     )?;
-    let lab = TestLab::up(1, &["--workers", "1", "--ip-families", "IPv6,IPv4"])?;
+    let lab = TestLab::start(1, &["--workers", "1", "--ip-families", "IPv6,IPv4"])?;
     lab.run(
         "exec",
         &["worker-1", "--", "kontiki", "image", "import", image.trim()],

@@ -2,7 +2,7 @@
 //! dual-stack, the gateway, and a third-party CNI plugin.
 
 mod dual_stack;
-mod foreign_cni;
 mod gateway;
 mod pods;
 mod services;
+mod third_party_cni;

@@ -16,17 +16,23 @@ const FIREWALL: &str = "add table ip firewall; add chain ip firewall input { typ
 
 /// Runs a web server on this worker, named after it.
 fn run_pod(lab: &TestLab, worker: &str) -> Result<()> {
-    let on =
+    let overrides =
         format!(r#"{{"spec": {{"nodeName": "{worker}", "terminationGracePeriodSeconds": 1}}}}"#);
     lab.kubectl(
         "lab",
-        &["run", worker, "--image=nginx:stable", "--overrides", &on],
+        &[
+            "run",
+            worker,
+            "--image=nginx:stable",
+            "--overrides",
+            &overrides,
+        ],
     )?;
     Ok(())
 }
 
 /// Gets the page of a pod from another pod.
-fn page(lab: &TestLab, from: &str, ip: &str) -> Result<()> {
+fn check_page(lab: &TestLab, from: &str, ip: &str) -> Result<()> {
     let url = format!("http://{ip}/");
     let wget = ["exec", from, "--", "timeout", "3", "wget", "-qO-", &url];
     let page = lab.kubectl("lab", &wget)?;
@@ -37,7 +43,7 @@ fn page(lab: &TestLab, from: &str, ip: &str) -> Result<()> {
 #[test]
 fn pods_reach_each_other_across_workers_and_masters_reach_them_through_tunnels() -> Result<()> {
     let image = sample_image()?;
-    let lab = TestLab::up(1, &["--workers", "2"])?;
+    let lab = TestLab::start(1, &["--workers", "2"])?;
     for worker in WORKERS {
         lab.run(
             "exec",
@@ -58,7 +64,7 @@ fn pods_reach_each_other_across_workers_and_masters_reach_them_through_tunnels()
         .collect::<Result<_>>()?;
     for (from, to) in [(0, 1), (1, 0)] {
         wait::until("a pod reaches the other worker's", DEADLINE, || {
-            page(&lab, WORKERS[from], &ips[to])
+            check_page(&lab, WORKERS[from], &ips[to])
         })?;
         // The server's log has the client's address.
         let log = lab.kubectl("lab", &["logs", WORKERS[to]])?;
@@ -67,7 +73,7 @@ fn pods_reach_each_other_across_workers_and_masters_reach_them_through_tunnels()
 
     lab.run("exec", &["worker-1", "--", "nft", FIREWALL])?;
     wait::until("a command goes through the tunnel", DEADLINE, || {
-        page(&lab, WORKERS[0], &ips[1])
+        check_page(&lab, WORKERS[0], &ips[1])
     })?;
     // The master runs no pods, and has no route to any.
     let proxy = "/api/v1/namespaces/default/pods/worker-2:80/proxy/";

@@ -19,10 +19,10 @@ const PORT: u16 = 8080;
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 /// Addresses and ports of the Services in the manifest.
 const CLUSTER_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 7, 1);
-const EXTERNAL_ENDPOINTS: Ipv4Addr = Ipv4Addr::new(10, 96, 7, 2);
+const SERVICE_WITH_EXTERNAL_ENDPOINTS: Ipv4Addr = Ipv4Addr::new(10, 96, 7, 2);
 const EXTERNAL_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 200);
 const NODE_PORT: u16 = 30080;
-const BALANCED_PORT: u16 = 8081;
+const LOAD_BALANCER_PORT: u16 = 8081;
 const EXTERNAL_PORT: u16 = 8082;
 
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -100,14 +100,17 @@ fn check_servers(
     from: &NetworkHandle,
     ip: Ipv4Addr,
     port: u16,
-    all: &BTreeSet<&str>,
+    expected_servers: &BTreeSet<&str>,
 ) -> Result<()> {
     let to = SocketAddr::from((ip, port));
     for protocol in [Protocol::Tcp, Protocol::Udp] {
-        let mut missing = all.clone();
+        let mut missing = expected_servers.clone();
         for _ in 0..CALLS_MAX {
             let server = from.request_hostname(protocol, to)?;
-            ensure!(all.contains(&*server), "{server:?} answers at {to}");
+            ensure!(
+                expected_servers.contains(&*server),
+                "{server:?} answers at {to}"
+            );
             missing.remove(&*server);
             if missing.is_empty() {
                 break;
@@ -136,7 +139,7 @@ fn check_services(lab: &TestLab, workers: &[&LabWorker], outside: &OutsideMachin
     let check_node_ports = |from: &NetworkHandle| {
         for node in &nodes {
             check_servers(from, *node, NODE_PORT, &pods)?;
-            check_servers(from, *node, BALANCED_PORT, &pods)?;
+            check_servers(from, *node, LOAD_BALANCER_PORT, &pods)?;
         }
         check_servers(from, EXTERNAL_IP, EXTERNAL_PORT, &pods)
     };
@@ -149,7 +152,7 @@ fn check_services(lab: &TestLab, workers: &[&LabWorker], outside: &OutsideMachin
         check_node_ports(from)?;
         check_servers(from, CLUSTER_IP, 80, &pods)?;
         let only_outside = BTreeSet::from([outside.network.name()]);
-        check_servers(from, EXTERNAL_ENDPOINTS, 80, &only_outside)?;
+        check_servers(from, SERVICE_WITH_EXTERNAL_ENDPOINTS, 80, &only_outside)?;
         let alias = from.resolve(DNS, "alias.default.svc.cluster.local")?;
         ensure!(alias == [CLUSTER_IP], "the alias is {alias:?}");
         let headless = from.resolve(DNS, "headless.default.svc.cluster.local")?;
@@ -165,14 +168,14 @@ fn check_services(lab: &TestLab, workers: &[&LabWorker], outside: &OutsideMachin
 
 #[test]
 fn services_answer_on_all_nodes_also_after_the_loss_of_a_master_and_a_worker() -> Result<()> {
-    let lab = TestLab::up(3, &["--workers", "2"])?;
+    let lab = TestLab::start(3, &["--workers", "2"])?;
     let outside = OutsideMachine::connect(&lab)?;
     lab.kubectl("lab", &["apply", "-f", SERVICES])?;
     for n in 1..=2 {
-        let on = format!(r#"{{"spec": {{"nodeName": "worker-{n}"}}}}"#);
+        let overrides = format!(r#"{{"spec": {{"nodeName": "worker-{n}"}}}}"#);
         let (name, image) = (format!("web-{n}"), format!("--image={}", pause::IMAGE));
         let pod = ["run", &name, &image, "--image-pull-policy=Never"];
-        let more = ["--labels=app=web", "--overrides", &on];
+        let more = ["--labels=app=web", "--overrides", &overrides];
         lab.kubectl("lab", &[&pod[..], &more].concat())?;
     }
     let (first, second) = (LabWorker::find(&lab, 1)?, LabWorker::find(&lab, 2)?);

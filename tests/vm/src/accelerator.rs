@@ -50,10 +50,10 @@ pub(crate) fn detect(kernel: &Path, busybox: &Path, cache: &Path) -> Result<Acce
 
 fn boots_with_kvm(kernel: &Path, busybox: &Path) -> Result<bool> {
     let mut initrd = FileTree::default();
-    initrd.data("/init", INIT, 0o755);
-    initrd.file(busybox, Path::new("/busybox"))?;
+    initrd.add_file("/init", INIT, 0o755);
+    initrd.copy_host_file(busybox, Path::new("/busybox"))?;
     let file = tempfile::NamedTempFile::new()?;
-    crate::write(&initrd, file.path())?;
+    crate::write_initramfs(&initrd, file.path())?;
     let mut machine = QemuConfig::new(kernel, file.path(), Accelerator::Kvm).start(BOOT_TIMEOUT)?;
     // Without working KVM the machine prints nothing; it exits or hangs.
     while let Ok(Some(line)) = machine.next_line() {

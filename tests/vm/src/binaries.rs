@@ -12,14 +12,14 @@ use anyhow::{Context, Result, bail};
 ///
 /// # Errors
 /// The binary does not exist, or is older than its sources.
-pub fn suite(source: &str) -> Result<PathBuf> {
+pub fn find_test_binary(source: &str) -> Result<PathBuf> {
     let current = std::env::current_exe()?;
-    let beside = current.parent().context("a test binary has a directory")?;
+    let deps_dir = current.parent().context("a test binary has a directory")?;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
     let root = root.context("this crate is two levels below the workspace")?;
-    let build = "build it with `cargo nextest run --workspace --no-run`";
+    let hint = "build it with `cargo nextest run --workspace --no-run`";
     let mut newest: Option<(SystemTime, PathBuf, Vec<PathBuf>)> = None;
-    for entry in fs::read_dir(beside)? {
+    for entry in fs::read_dir(deps_dir)? {
         let dep_info = entry?.path();
         if dep_info.extension().is_none_or(|e| e != "d") {
             continue;
@@ -42,9 +42,9 @@ pub fn suite(source: &str) -> Result<PathBuf> {
         }
     }
     let (modified_at, binary, sources) =
-        newest.with_context(|| format!("there is no test binary of {source}; {build}"))?;
-    check_newer(modified_at, &sources)
-        .with_context(|| format!("{source} is out of date; {build}"))?;
+        newest.with_context(|| format!("there is no test binary of {source}; {hint}"))?;
+    check_up_to_date(modified_at, &sources)
+        .with_context(|| format!("{source} is out of date; {hint}"))?;
     Ok(binary)
 }
 
@@ -52,24 +52,24 @@ pub fn suite(source: &str) -> Result<PathBuf> {
 ///
 /// # Errors
 /// The program does not exist, or is older than its sources.
-pub fn program(name: &str) -> Result<PathBuf> {
-    let build = "build it with `cargo build --workspace --bins`";
+pub fn find_program(name: &str) -> Result<PathBuf> {
+    let hint = "build it with `cargo build --workspace --bins`";
     let current = std::env::current_exe()?;
     // Test binaries are one directory below programs.
     let profile = current.ancestors().nth(2);
     let program = profile.context("a test binary has a directory")?.join(name);
     let modified_at = fs::metadata(&program).and_then(|m| m.modified());
     let modified_at =
-        modified_at.with_context(|| format!("there is no {}; {build}", program.display()))?;
+        modified_at.with_context(|| format!("there is no {}; {hint}", program.display()))?;
     let list = fs::read_to_string(program.with_extension("d"))?;
     let sources: Vec<PathBuf> = sources(&list).into_iter().map(PathBuf::from).collect();
-    check_newer(modified_at, &sources)
-        .with_context(|| format!("{} is out of date; {build}", program.display()))?;
+    check_up_to_date(modified_at, &sources)
+        .with_context(|| format!("{} is out of date; {hint}", program.display()))?;
     Ok(program)
 }
 
 /// Checks that no source is newer than the binary.
-fn check_newer(modified_at: SystemTime, sources: &[PathBuf]) -> Result<()> {
+fn check_up_to_date(modified_at: SystemTime, sources: &[PathBuf]) -> Result<()> {
     let is_newer = |s: &&PathBuf| {
         fs::metadata(s)
             .and_then(|m| m.modified())

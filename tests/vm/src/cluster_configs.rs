@@ -39,13 +39,13 @@ impl ClusterConfigs {
     ///
     /// # Errors
     /// The config does not exist.
-    pub fn config(&self, name: &str, more: &str) -> Result<String> {
+    pub fn machine_config(&self, name: &str, more: &str) -> Result<String> {
         let text = std::fs::read_to_string(self.dir.path().join(name))?;
         Ok(format!("{text}\ntime: {{servers: []}}\n{more}\n"))
     }
 
     /// The arguments of `kontiki` to bootstrap the cluster on a node, without the kubeconfig.
-    pub fn bootstrap(&self, node: &str) -> [String; 6] {
+    pub fn bootstrap_args(&self, node: &str) -> [String; 6] {
         let file = self.dir.path().join("bootstrap.yaml");
         let file = file.to_string_lossy();
         ["machine", "bootstrap", "--filename", &file, "--node", node].map(str::to_owned)

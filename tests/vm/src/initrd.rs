@@ -7,17 +7,17 @@ use anyhow::{Result, bail};
 use kontiki_image::FileTree;
 
 /// Adds a program at its own path, with its libraries.
-pub(crate) fn program(tree: &mut FileTree, path: &Path) -> Result<()> {
-    tree.file(path, path)?;
-    libraries(tree, path)
+pub(crate) fn add_program(tree: &mut FileTree, path: &Path) -> Result<()> {
+    tree.copy_host_file(path, path)?;
+    add_libraries(tree, path)
 }
 
 /// Adds the shared libraries of a program, including the dynamic loader.
-pub(crate) fn libraries(tree: &mut FileTree, of: &Path) -> Result<()> {
-    let out = Command::new("ldd").arg(of).output()?;
+pub(crate) fn add_libraries(tree: &mut FileTree, binary: &Path) -> Result<()> {
+    let out = Command::new("ldd").arg(binary).output()?;
     // ldd fails for static programs, which need no libraries.
     for path in library_paths(&String::from_utf8_lossy(&out.stdout))? {
-        tree.file(path, path)?;
+        tree.copy_host_file(path, path)?;
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-pub use binaries::{program, suite};
+pub use binaries::{find_program, find_test_binary};
 pub use cluster_configs::ClusterConfigs;
 use kontiki_image::{FileTree, cpio, strip_debug_info};
 pub use qemu::{Accelerator, QemuConfig, QemuProcess};
@@ -133,12 +133,12 @@ impl Vm {
 
     /// Runs programs with their arguments one after the other, and returns the exit code of the last one that failed.
     fn run_all(&self, programs: &[(&Path, Vec<&str>)]) -> Result<i32> {
-        let kernel = kernel()?;
+        let kernel = kernel_dir()?;
         let scratch = tempfile::tempdir()?;
         let initrd = scratch.path().join("initrd");
-        write(&self.initrd(&kernel, programs)?, &initrd)?;
+        write_initramfs(&self.initrd(&kernel, programs)?, &initrd)?;
         let (image, cache) = (kernel.join("vmlinuz"), kernel.parent().unwrap_or(&kernel));
-        let accelerator = accelerator::detect(&image, &find("busybox")?, cache)?;
+        let accelerator = accelerator::detect(&image, &find_host_program("busybox")?, cache)?;
         let mut machine = QemuConfig::new(&image, &initrd, accelerator).start(self.timeout)?;
         while let Some(line) = machine.next_line()? {
             if let Some(code) = line.strip_prefix(EXIT_MARKER) {
@@ -151,40 +151,43 @@ impl Vm {
 
     fn initrd(&self, kernel: &Path, programs: &[(&Path, Vec<&str>)]) -> Result<FileTree> {
         let mut initrd = FileTree::default();
-        initrd.data("/init", INIT, 0o755);
-        initrd.file(&find("busybox")?, Path::new("/busybox/busybox"))?;
+        initrd.add_file("/init", INIT, 0o755);
+        initrd.copy_host_file(
+            &find_host_program("busybox")?,
+            Path::new("/busybox/busybox"),
+        )?;
         // Not the shell of busybox, which prefers its built-in tools over the programs of the same names.
-        initrd::program(&mut initrd, Path::new("/bin/sh"))?;
+        initrd::add_program(&mut initrd, Path::new("/bin/sh"))?;
         for name in &self.programs {
-            initrd::program(&mut initrd, &find(name)?)?;
+            initrd::add_program(&mut initrd, &find_host_program(name)?)?;
         }
         for file in FILES.iter().map(Path::new).filter(|f| f.exists()) {
-            initrd.file(file, file)?;
+            initrd.copy_host_file(file, file)?;
         }
         for (from, to) in &self.files {
-            initrd.tree(from, to)?;
+            initrd.copy_host_tree(from, to)?;
         }
         let modules = only_entry(&kernel.join("lib/modules"))?;
         let target = Path::new("/lib/modules").join(modules.file_name().unwrap_or_default());
         for entry in std::fs::read_dir(&modules)? {
             let path = entry?.path();
             if path.is_file() {
-                initrd.file(&path, &target.join(path.file_name().unwrap_or_default()))?;
+                initrd.copy_host_file(&path, &target.join(path.file_name().unwrap_or_default()))?;
             }
         }
         for part in &self.modules {
-            initrd.tree(&modules.join(part), &target.join(part))?;
+            initrd.copy_host_tree(&modules.join(part), &target.join(part))?;
         }
         for (i, (program, _)) in programs.iter().enumerate() {
-            initrd.data(format!("/program{i}"), strip_debug_info(program)?, 0o755);
-            initrd::libraries(&mut initrd, program)?;
+            initrd.add_file(format!("/program{i}"), strip_debug_info(program)?, 0o755);
+            initrd::add_libraries(&mut initrd, program)?;
         }
-        initrd.data("/command", self.command(programs), 0o644);
+        initrd.add_file("/command", self.command_script(programs), 0o644);
         Ok(initrd)
     }
 
     /// The shell script that sets the environment and runs the programs.
-    fn command(&self, programs: &[(&Path, Vec<&str>)]) -> String {
+    fn command_script(&self, programs: &[(&Path, Vec<&str>)]) -> String {
         let exports = self.environment.iter();
         let exports: String = exports
             .map(|(name, value)| format!("export {name}={}\n", quoted(value)))
@@ -201,7 +204,7 @@ impl Vm {
 }
 
 /// Writes a tree as an initramfs.
-fn write(tree: &FileTree, to: &Path) -> Result<()> {
+fn write_initramfs(tree: &FileTree, to: &Path) -> Result<()> {
     let file = BufWriter::new(File::create(to)?);
     cpio::write(tree, file).context("cannot write the initramfs")
 }
@@ -211,7 +214,7 @@ fn quoted(text: &str) -> String {
 }
 
 /// The directory with the unpacked kernel package.
-fn kernel() -> Result<PathBuf> {
+fn kernel_dir() -> Result<PathBuf> {
     run_setup_script("vm-kernel")
 }
 
@@ -232,7 +235,7 @@ pub fn run_setup_script(script: &str) -> Result<PathBuf> {
 }
 
 /// Finds a program of the host.
-fn find(name: &str) -> Result<PathBuf> {
+fn find_host_program(name: &str) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let directories = std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]);
     directories

@@ -36,7 +36,7 @@ const FIRMWARE: [&str; 2] = [
 ///
 /// # Errors
 /// The image cannot be built.
-pub fn image(program: &Path) -> Result<Image> {
+pub fn build_test_image(program: &Path) -> Result<Image> {
     let inputs = inputs(program, COMPRESSION_LEVEL_FAST, "vm/image")?;
     kontiki_image::build_disk(&inputs, print_step)
 }
@@ -45,7 +45,7 @@ pub fn image(program: &Path) -> Result<Image> {
 ///
 /// # Errors
 /// The image cannot be built.
-pub fn release_image(program: &Path) -> Result<Image> {
+pub fn build_release_image(program: &Path) -> Result<Image> {
     kontiki_image::build(
         &inputs(program, COMPRESSION_LEVEL, "vm/release")?,
         print_step,
@@ -54,7 +54,7 @@ pub fn release_image(program: &Path) -> Result<Image> {
 
 fn inputs(program: &Path, compression_level: u32, out: &str) -> Result<BuildInputs> {
     let target = program.parent().context("a program has a directory")?;
-    let cache = cache()?;
+    let cache = cache_dir()?;
     Ok(BuildInputs {
         lock: PackageLock::read(Path::new(lock::FILE))?,
         program: program.into(),
@@ -69,9 +69,9 @@ fn print_step(step: &str, ms: u128) {
     crate::print_line(&format!("{step}: {ms} ms"));
 }
 
-fn cache() -> Result<PathBuf> {
-    let own = std::env::var_os("KONTIKI_CACHE").map(PathBuf::from);
-    let cache = own.or_else(|| Some(std::env::home_dir()?.join(".cache/kontiki")));
+fn cache_dir() -> Result<PathBuf> {
+    let configured = std::env::var_os("KONTIKI_CACHE").map(PathBuf::from);
+    let cache = configured.or_else(|| Some(std::env::home_dir()?.join(".cache/kontiki")));
     cache.context("there is no home directory")
 }
 
@@ -147,9 +147,9 @@ impl Lan {
     ///
     /// # Panics
     /// If the address is in use.
-    pub fn serve(&self, address: &str, port: u16, line: &str) {
+    pub fn serve_http(&self, address: &str, port: u16, line: &str) {
         self.0.ip(&format!("addr add {address}/24 dev lan"));
-        let listener = self.0.inside(|| TcpListener::bind((address, port)));
+        let listener = self.0.run_inside(|| TcpListener::bind((address, port)));
         let listener = listener.expect("a free address");
         let page = format!(
             "HTTP/1.0 200 OK\r\nContent-Length: {}\r\n\r\n{line}\n",
@@ -171,7 +171,7 @@ impl Lan {
     ///
     /// # Errors
     /// The disks cannot be created.
-    pub fn node(&self, number: u8, config: &str) -> Result<NodeVm> {
+    pub fn create_vm(&self, number: u8, config: &str) -> Result<NodeVm> {
         let link = format!("tap{number}");
         if !self.0.ip("link").contains(&format!(": {link}:")) {
             self.0.ip(&format!("tuntap add {link} mode tap"));
@@ -236,7 +236,7 @@ impl NodeVm {
     ///
     /// # Errors
     /// A file cannot be copied, or `mkfs.ext4` fails.
-    pub fn preload(&self, files: &[(&Path, &str)]) -> Result<()> {
+    pub fn preload_state_disk(&self, files: &[(&Path, &str)]) -> Result<()> {
         let tree = tempfile::tempdir()?;
         for (from, to) in files {
             let to = tree.path().join(to);
@@ -326,8 +326,8 @@ fn drive(file: &Path, more: &str) -> String {
 fn detect_accelerator(image: &Image) -> Result<Accelerator> {
     accelerator::detect(
         &image.kernel,
-        &crate::find("busybox")?,
-        &cache()?.join("vm"),
+        &crate::find_host_program("busybox")?,
+        &cache_dir()?.join("vm"),
     )
 }
 
@@ -343,7 +343,10 @@ pub fn wait_until_ready(machine: &mut QemuProcess, mut log: impl FnMut(&str)) ->
 ///
 /// # Errors
 /// See [`wait_until_ready`].
-pub fn wait_until_ready_again(machine: &mut QemuProcess, mut log: impl FnMut(&str)) -> Result<()> {
+pub fn wait_for_reboot_and_ready(
+    machine: &mut QemuProcess,
+    mut log: impl FnMut(&str),
+) -> Result<()> {
     wait_for_line(machine, BOOTED, &mut log)?;
     wait_for_line(machine, READY, &mut log)
 }

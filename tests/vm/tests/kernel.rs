@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use kontiki_vm::{Vm, suite};
+use kontiki_vm::{Vm, find_test_binary};
 
 /// The suites take a tenth of this on an idle host.
 const TIMEOUT: Duration = Duration::from_secs(1150);
@@ -20,7 +20,7 @@ const IPVS_TESTS: [&str; 5] = [
     "upstream_bugs::",
 ];
 
-fn machine() -> Vm {
+fn ipvs_vm() -> Vm {
     Vm::new(TIMEOUT)
         .with_programs(&["ip", "nft", "nsenter", "conntrack", "bird"])
         .with_env("KONTIKI_PROXY_MODE", "ipvs")
@@ -29,15 +29,18 @@ fn machine() -> Vm {
 
 #[test]
 fn tests_of_ipvs_pass() -> Result<()> {
-    machine().run_suites(&[(suite(IPVS)?, &[]), (suite(PROXY)?, &IPVS_TESTS)])
+    ipvs_vm().run_suites(&[
+        (find_test_binary(IPVS)?, &[]),
+        (find_test_binary(PROXY)?, &IPVS_TESTS),
+    ])
 }
 
 mod long {
-    use super::{PROXY, TIMEOUT, Vm, machine, suite};
+    use super::{PROXY, TIMEOUT, Vm, find_test_binary, ipvs_vm};
 
     #[test]
     fn all_tests_of_the_proxy_pass_with_ipvs() -> anyhow::Result<()> {
-        machine().run_suites(&[(suite(PROXY)?, &[])])
+        ipvs_vm().run_suites(&[(find_test_binary(PROXY)?, &[])])
     }
 
     #[test]
@@ -50,7 +53,7 @@ mod long {
         vm.with_programs(&["ip", "nft", "nsenter"])
             .with_env("KONTIKI_TEST_HAS_WIREGUARD", "1")
             .run_suites(&[(
-                suite("src/network/tests/pod_network/main.rs")?,
+                find_test_binary("src/network/tests/pod_network/main.rs")?,
                 &["wireguard::"],
             )])
     }
@@ -63,7 +66,7 @@ mod long {
             .with_file("/etc/mke2fs.conf", "/etc/mke2fs.conf")
             .with_modules(&["kernel/fs/xfs", "kernel/fs/quota"])
             .with_env("KONTIKI_TEST_HAS_QUOTAS", "1")
-            .run_suites(&[(suite("src/host/src/lib.rs")?, &tests)])
+            .run_suites(&[(find_test_binary("src/host/src/lib.rs")?, &tests)])
     }
 
     #[test]
@@ -88,6 +91,6 @@ mod long {
                 "kernel/fs/nfsd",
             ])
             .with_env("KONTIKI_TEST_IN_VM", "1")
-            .run_suites(&[(suite("src/kubelet/src/lib.rs")?, &["::in_vm::"])])
+            .run_suites(&[(find_test_binary("src/kubelet/src/lib.rs")?, &["::in_vm::"])])
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::limits::{
-    LOG_AGE_KEPT, LOG_ENTRIES_KEPT, LOG_ENTRIES_KEPT_MIN, LOG_EXTENT_BYTES, LOG_EXTENT_TIME,
+    LOG_ENTRIES_KEPT, LOG_ENTRIES_KEPT_MIN, LOG_EXTENT_AGE_MAX, LOG_EXTENT_BYTES,
+    LOG_RETENTION_TIME,
 };
 use crate::platform;
 use crate::type_config::LogId;
@@ -24,8 +25,8 @@ struct Extent {
 
 impl Extent {
     fn is_full(&self, now: Instant) -> bool {
-        self.bytes >= platform::byte_limit(LOG_EXTENT_BYTES)
-            || now - self.first_appended >= LOG_EXTENT_TIME
+        self.bytes >= platform::scaled_byte_limit(LOG_EXTENT_BYTES)
+            || now - self.first_appended >= LOG_EXTENT_AGE_MAX
     }
 }
 
@@ -40,13 +41,13 @@ pub(super) struct Extents {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Retention {
     /// The last entry whose effects are in the state.
-    pub(crate) applied: u64,
+    pub(crate) applied_index: u64,
     /// The last entry that all active members (those that have responded recently) have. Only the leader knows the progress of other
     /// members.
-    pub(crate) confirmed: u64,
+    pub(crate) replicated_index: u64,
     /// A bigger log is cut to `bytes_kept`, even if a member still needs the entries.
     pub(crate) bytes_max: u64,
-    pub(crate) bytes_kept: u64,
+    pub(crate) bytes_after_purge: u64,
 }
 
 impl Extents {
@@ -127,13 +128,13 @@ impl Extents {
         let mut bytes_left = self.bytes;
         let mut upto = None;
         for extent in &self.list {
-            let leaves_entries = |kept: u64| extent.last.index + kept <= retention.applied;
+            let leaves_entries = |kept: u64| extent.last.index + kept <= retention.applied_index;
             let by_size = is_too_big
-                && bytes_left > retention.bytes_kept
+                && bytes_left > retention.bytes_after_purge
                 && leaves_entries(LOG_ENTRIES_KEPT_MIN);
             let by_age = leaves_entries(LOG_ENTRIES_KEPT)
-                && extent.last.index <= retention.confirmed
-                && now.saturating_duration_since(extent.last_appended) >= LOG_AGE_KEPT;
+                && extent.last.index <= retention.replicated_index
+                && now.saturating_duration_since(extent.last_appended) >= LOG_RETENTION_TIME;
             if !by_size && !by_age {
                 break;
             }
@@ -146,7 +147,7 @@ impl Extents {
     /// The time until an extent can be purged by age, if any can.
     pub(super) fn next_purge_in(&self, now: Instant) -> Option<Duration> {
         let first = self.list.front().filter(|_| self.list.len() > 1)?;
-        Some((first.last_appended + LOG_AGE_KEPT).saturating_duration_since(now))
+        Some((first.last_appended + LOG_RETENTION_TIME).saturating_duration_since(now))
     }
 }
 
@@ -193,10 +194,10 @@ mod tests {
 
     fn retention(applied: u64) -> Retention {
         Retention {
-            applied,
-            confirmed: u64::MAX,
+            applied_index: applied,
+            replicated_index: u64::MAX,
             bytes_max: u64::MAX,
-            bytes_kept: 0,
+            bytes_after_purge: 0,
         }
     }
 
@@ -205,9 +206,9 @@ mod tests {
         let now = Instant::now();
         let extents = extents(100, now);
         let mut rules = retention(1000);
-        rules.confirmed = 0;
+        rules.replicated_index = 0;
         rules.bytes_max = 100 * LOG_EXTENT_BYTES;
-        rules.bytes_kept = 75 * LOG_EXTENT_BYTES;
+        rules.bytes_after_purge = 75 * LOG_EXTENT_BYTES;
         assert_eq!(
             extents.purge_point(&rules, now),
             None,
@@ -215,9 +216,9 @@ mod tests {
         );
         rules.bytes_max -= 1;
         assert_eq!(extents.purge_point(&rules, now), Some(id(24)));
-        rules.applied = 10 + LOG_ENTRIES_KEPT_MIN;
+        rules.applied_index = 10 + LOG_ENTRIES_KEPT_MIN;
         assert_eq!(extents.purge_point(&rules, now), Some(id(10)));
-        rules.applied = 0;
+        rules.applied_index = 0;
         assert_eq!(extents.purge_point(&rules, now), None);
     }
 
@@ -225,17 +226,17 @@ mod tests {
     fn old_entries_are_purged_once_all_active_members_have_them() {
         let now = Instant::now();
         let mut extents = extents(10, now);
-        let later = now + LOG_AGE_KEPT;
+        let later = now + LOG_RETENTION_TIME;
         extents.append(id(10), 1, later);
         let mut rules = retention(10 + LOG_ENTRIES_KEPT);
         assert_eq!(extents.purge_point(&rules, now), None);
         assert_eq!(extents.purge_point(&rules, later), Some(id(9)));
-        rules.confirmed = 4;
+        rules.replicated_index = 4;
         assert_eq!(extents.purge_point(&rules, later), Some(id(4)));
-        rules.confirmed = u64::MAX;
-        rules.applied = 2 + LOG_ENTRIES_KEPT;
+        rules.replicated_index = u64::MAX;
+        rules.applied_index = 2 + LOG_ENTRIES_KEPT;
         assert_eq!(extents.purge_point(&rules, later), Some(id(2)));
-        assert_eq!(extents.next_purge_in(now), Some(LOG_AGE_KEPT));
+        assert_eq!(extents.next_purge_in(now), Some(LOG_RETENTION_TIME));
         assert_eq!(extents.next_purge_in(later), Some(Duration::ZERO));
     }
 
@@ -252,7 +253,7 @@ mod tests {
             None,
             "the newest is kept anyway"
         );
-        extents.append(id(100), 10, now + LOG_EXTENT_TIME);
+        extents.append(id(100), 10, now + LOG_EXTENT_AGE_MAX);
         assert_eq!((extents.list.len(), extents.bytes()), (2, 1010));
     }
 

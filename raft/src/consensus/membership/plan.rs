@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::Member;
 use crate::consensus::transport::MemberReport;
-use crate::limits::{CAUGHT_UP_ENTRIES_MAX, MEMBER_SILENCE_MAX, VOTER_REPLACE_AFTER, VOTERS_MAX};
+use crate::limits::{MEMBER_SILENCE_MAX, PROMOTION_LAG_MAX, VOTER_REPLACE_AFTER, VOTERS_MAX};
 
 /// A change of the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +63,7 @@ fn choose_voters(
     remains: impl Fn(&MemberReport) -> bool,
 ) -> BTreeSet<u64> {
     let ready = |member: &MemberReport| {
-        member.healthy && member.lag.is_some_and(|lag| lag <= CAUGHT_UP_ENTRIES_MAX)
+        member.healthy && member.lag.is_some_and(|lag| lag <= PROMOTION_LAG_MAX)
     };
     let replaced = |old: &MemberReport| {
         has_been_silent_for(old, MEMBER_SILENCE_MAX)
@@ -117,7 +117,7 @@ fn is_same_node(a: &MemberReport, b: &Member) -> bool {
 /// The decision on a node's request to join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum JoinDecision {
-    IsMember,
+    AlreadyMember,
     Refused(String),
     /// It is not yet known whether the member with the same name or address is still running.
     RetryLater(String),
@@ -130,7 +130,7 @@ pub(super) enum JoinDecision {
 
 pub(super) fn decide_join(members: &[MemberReport], id: u64, member: &Member) -> JoinDecision {
     if members.iter().any(|other| other.id == id) {
-        return JoinDecision::IsMember;
+        return JoinDecision::AlreadyMember;
     }
     let mut replaces = BTreeSet::new();
     for other in members.iter().filter(|other| is_same_node(other, member)) {
@@ -163,7 +163,10 @@ pub(super) fn decide_join(members: &[MemberReport], id: u64, member: &Member) ->
 ///
 /// # Errors
 /// Returns the reason why the member cannot be removed.
-pub(super) fn voters_without(members: &[MemberReport], id: u64) -> Result<BTreeSet<u64>, String> {
+pub(super) fn voters_after_removal(
+    members: &[MemberReport],
+    id: u64,
+) -> Result<BTreeSet<u64>, String> {
     let Some(member) = members.iter().find(|member| member.id == id) else {
         return Err(format!(
             "there is no member {id:016x}: `kontiki members` lists them"
@@ -222,7 +225,7 @@ mod tests {
         member
     }
 
-    fn voters(ids: &[u64]) -> Option<MembershipChange> {
+    fn set_voters_change(ids: &[u64]) -> Option<MembershipChange> {
         Some(MembershipChange::SetVoters(ids.iter().copied().collect()))
     }
 
@@ -231,13 +234,13 @@ mod tests {
         assert_eq!(plan(&[member(1, true)]), None);
         assert_eq!(plan(&[member(1, true), member(2, false)]), None);
         let three = [member(1, true), member(2, false), member(3, false)];
-        assert_eq!(plan(&three), voters(&[1, 2, 3]));
+        assert_eq!(plan(&three), set_voters_change(&[1, 2, 3]));
     }
 
     #[test]
     fn a_learner_that_has_not_caught_up_does_not_vote() {
         let mut behind = member(3, false);
-        behind.lag = Some(CAUGHT_UP_ENTRIES_MAX + 1);
+        behind.lag = Some(PROMOTION_LAG_MAX + 1);
         assert_eq!(
             plan(&[member(1, true), member(2, false), behind.clone()]),
             None
@@ -251,7 +254,7 @@ mod tests {
         let four: Vec<_> = (1..=4).map(|id| member(id, id <= 3)).collect();
         assert_eq!(plan(&four), None);
         let five: Vec<_> = (1..=5).map(|id| member(id, id <= 3)).collect();
-        assert_eq!(plan(&five), voters(&[1, 2, 3, 4, 5]));
+        assert_eq!(plan(&five), set_voters_change(&[1, 2, 3, 4, 5]));
         let seven: Vec<_> = (1..=7).map(|id| member(id, id <= 5)).collect();
         assert_eq!(plan(&seven), None);
     }
@@ -275,7 +278,7 @@ mod tests {
             unreachable,
             member(4, false),
         ];
-        assert_eq!(plan(&members), voters(&[1, 2, 4]));
+        assert_eq!(plan(&members), set_voters_change(&[1, 2, 4]));
     }
 
     #[test]
@@ -289,7 +292,7 @@ mod tests {
             unreachable.clone(),
             new.clone(),
         ];
-        assert_eq!(plan(&members), voters(&[1, 2, 9]));
+        assert_eq!(plan(&members), set_voters_change(&[1, 2, 9]));
         let mut old = unreachable;
         old.voter = false;
         new.voter = true;
@@ -324,11 +327,14 @@ mod tests {
             [member(1, true), member(2, true), third, member(4, false)]
         };
         assert_eq!(plan(&members(Duration::from_millis(1))), None);
-        assert_eq!(plan(&members(VOTER_REPLACE_AFTER)), voters(&[1, 2, 4]));
+        assert_eq!(
+            plan(&members(VOTER_REPLACE_AFTER)),
+            set_voters_change(&[1, 2, 4])
+        );
     }
 
     #[test]
-    fn the_name_of_a_member_that_may_run_is_not_given_away() {
+    fn a_join_with_the_name_of_a_possibly_running_member_is_deferred() {
         let third = |leading_for| never_responded(member(3, false), leading_for);
         let same = member(3, false).member;
         let members = [member(1, true), third(Duration::from_millis(1))];
@@ -345,9 +351,9 @@ mod tests {
     }
 
     #[test]
-    fn an_even_number_of_voters_shrinks_to_the_odd_one_below() {
+    fn an_even_number_of_voters_is_reduced_by_one() {
         let members = [member(1, true), member(2, true)];
-        assert_eq!(plan(&members), voters(&[1]));
+        assert_eq!(plan(&members), set_voters_change(&[1]));
     }
 
     #[test]
@@ -362,7 +368,7 @@ mod tests {
         let absent = silent_for(behind, Duration::from_secs(3));
         assert_eq!(plan(&[member(1, false), absent]), None);
         assert_eq!(
-            voters_without(&[member(1, true), member(2, false)], 1).unwrap(),
+            voters_after_removal(&[member(1, true), member(2, false)], 1).unwrap(),
             BTreeSet::from([2])
         );
     }
@@ -370,17 +376,23 @@ mod tests {
     #[test]
     fn removal_keeps_the_number_of_voters_odd() {
         let three: Vec<_> = (1..=3).map(|id| member(id, true)).collect();
-        assert_eq!(voters_without(&three, 3).unwrap(), BTreeSet::from([1]));
+        assert_eq!(
+            voters_after_removal(&three, 3).unwrap(),
+            BTreeSet::from([1])
+        );
         let five: Vec<_> = (1..=5).map(|id| member(id, true)).collect();
-        assert_eq!(voters_without(&five, 5).unwrap(), BTreeSet::from([1, 2, 3]));
+        assert_eq!(
+            voters_after_removal(&five, 5).unwrap(),
+            BTreeSet::from([1, 2, 3])
+        );
         let mut spare: Vec<_> = three.clone();
         spare.push(member(4, false));
         assert_eq!(
-            voters_without(&spare, 2).unwrap(),
+            voters_after_removal(&spare, 2).unwrap(),
             BTreeSet::from([1, 3, 4])
         );
         assert_eq!(
-            voters_without(&spare, 4).unwrap(),
+            voters_after_removal(&spare, 4).unwrap(),
             BTreeSet::from([1, 2, 3])
         );
     }
@@ -388,18 +400,18 @@ mod tests {
     #[test]
     fn a_removal_that_would_break_the_quorum_is_refused_with_the_reason() {
         assert!(
-            voters_without(&[member(1, true)], 1)
+            voters_after_removal(&[member(1, true)], 1)
                 .unwrap_err()
                 .contains("only master")
         );
         assert!(
-            voters_without(&[member(1, true)], 7)
+            voters_after_removal(&[member(1, true)], 7)
                 .unwrap_err()
                 .contains("no member")
         );
         let mut learner = member(2, false);
         learner.lag = Some(1_000_000);
-        let reason = voters_without(&[member(1, true), learner], 1).unwrap_err();
+        let reason = voters_after_removal(&[member(1, true), learner], 1).unwrap_err();
         assert!(reason.contains("caught up"), "{reason}");
         // Four of five members remain, three of them would vote, and only one of these responds.
         let unreachable = |id| silent_for(member(id, true), Duration::from_secs(3));
@@ -410,10 +422,10 @@ mod tests {
             unreachable(4),
             unreachable(5),
         ];
-        let reason = voters_without(&members, 2).unwrap_err();
+        let reason = voters_after_removal(&members, 2).unwrap_err();
         assert!(reason.contains("only 1 respond"), "{reason}");
         assert_eq!(
-            voters_without(&members, 4).unwrap(),
+            voters_after_removal(&members, 4).unwrap(),
             BTreeSet::from([1, 2, 3])
         );
     }
@@ -432,7 +444,10 @@ mod tests {
             decide_join(&members, 7, &newcomer),
             JoinDecision::Refused(_)
         ));
-        assert_eq!(decide_join(&members, 2, &newcomer), JoinDecision::IsMember);
+        assert_eq!(
+            decide_join(&members, 2, &newcomer),
+            JoinDecision::AlreadyMember
+        );
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::{CLASS_DEVICES, REQUESTS, devices};
+use super::{CLASS_DEVICES_SUFFIX, REQUESTS_PREFIX, device_usage};
 use crate::Quantity;
 use crate::catalogue::known;
 use crate::object::{get, is_true, list, name, text, uid};
@@ -47,13 +47,15 @@ impl ExtendedDevices {
         let pod_total = pod.map(|pod| super::usage(known::pods(), pod, now));
         let pod_total = pod_total.unwrap_or_default();
         let mut out = ResourceList::new();
-        for (resource, count) in devices(claim) {
-            let class = resource.strip_suffix(CLASS_DEVICES).unwrap_or_default();
+        for (resource, count) in device_usage(claim) {
+            let class = resource
+                .strip_suffix(CLASS_DEVICES_SUFFIX)
+                .unwrap_or_default();
             let object = self.classes.iter().find(|c| name(c) == class);
             let explicit = object.and_then(|c| get(c, &["spec", "extendedResourceName"])?.as_str());
             let implicit = format!("{DEVICE_CLASS_RESOURCE_PREFIX}{class}");
             for extended in explicit.into_iter().chain([&*implicit]) {
-                let sum = out.entry(format!("{REQUESTS}{extended}"));
+                let sum = out.entry(format!("{REQUESTS_PREFIX}{extended}"));
                 let sum = sum.or_insert(Quantity::ZERO);
                 *sum = *sum + count;
             }

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-const WIDGET: Expected<'static> = Expected {
+const WIDGET: ExpectedKind<'static> = ExpectedKind {
     group: "example.com",
     version: "v1",
     kind: "Widget",
@@ -30,7 +30,7 @@ fn decode(body: &str, strictness: Strictness) -> Result<Decoded, ApiError> {
 }
 
 #[test]
-fn bodies_have_to_be_of_the_kind() {
+fn bodies_of_another_kind_or_version_are_refused() {
     for (body, code, message) in [
         (
             "[1]",

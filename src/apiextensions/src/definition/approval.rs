@@ -34,7 +34,7 @@ pub(super) fn annotation(definition: &Value) -> &str {
 }
 
 /// Classifies the annotation, and returns a message that explains the result.
-pub(super) fn state(annotation: &str) -> (Approval, String) {
+pub(super) fn classify(annotation: &str) -> (Approval, String) {
     if annotation.is_empty() {
         let why =
             format!("protected groups must have approval annotation {ANNOTATION:?}, {PROPOSAL}");
@@ -77,7 +77,7 @@ mod tests {
             ("https:///1", Approval::Invalid),
             ("yes", Approval::Invalid),
         ] {
-            assert_eq!(state(annotation).0, expected, "{annotation}");
+            assert_eq!(classify(annotation).0, expected, "{annotation}");
         }
         assert!(is_protected("k8s.io") && is_protected("x.kubernetes.io"));
         assert!(!is_protected("myk8s.io") && !is_protected("example.com"));

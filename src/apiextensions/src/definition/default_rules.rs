@@ -18,7 +18,7 @@ pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNo
         validate(errors, &at.child("items"), items);
     }
     let at = at.child("properties");
-    for (name, property) in schema.map("properties") {
+    for (name, property) in schema.named_schemas("properties") {
         validate(errors, &at.key(name), property);
     }
 }

@@ -126,7 +126,7 @@ impl<'a> FieldPath<'a> {
         }
     }
 
-    fn below(&'a self, step: Step<'a>) -> FieldPath<'a> {
+    fn with_step(&'a self, step: Step<'a>) -> FieldPath<'a> {
         FieldPath {
             parent: Some(self),
             step,
@@ -134,15 +134,15 @@ impl<'a> FieldPath<'a> {
     }
 
     pub(super) fn child(&'a self, name: &'a str) -> FieldPath<'a> {
-        self.below(Step::Child(name))
+        self.with_step(Step::Child(name))
     }
 
     pub(super) fn key(&'a self, key: &'a str) -> FieldPath<'a> {
-        self.below(Step::Key(key))
+        self.with_step(Step::Key(key))
     }
 
     pub(super) fn index(&'a self, index: usize) -> FieldPath<'a> {
-        self.below(Step::Index(index))
+        self.with_step(Step::Index(index))
     }
 
     pub(super) fn path(&self) -> Path {

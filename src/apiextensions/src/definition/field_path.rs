@@ -16,7 +16,7 @@ pub(super) struct ResolvedField<'a> {
 }
 
 /// Finds the field that `path` names in `schema`. `allows_brackets` allows the notation `['name']`.
-pub(super) fn find<'a>(
+pub(super) fn resolve<'a>(
     path: &str,
     schema: SchemaNode<'a>,
     allows_brackets: bool,
@@ -31,18 +31,18 @@ pub(super) fn find<'a>(
             "." if rest.is_empty() => return Err(UNEXPECTED_END.to_owned()),
             "." => next_token(&mut rest).to_owned(),
             "[" if !allows_brackets => return Err("array notation is not allowed".to_owned()),
-            "[" => bracketed(&mut rest)?,
+            "[" => parse_bracketed_name(&mut rest)?,
             other => return Err(format!("expected [ or . but got: {other}")),
         };
-        found.schema = below(found.schema, &name).ok_or(NO_FIELD)?;
+        found.schema = child_schema(found.schema, &name).ok_or(NO_FIELD)?;
         found.names.push(name);
     }
     Ok(found)
 }
 
 /// The schema of a property, or else the schema of a map's values.
-fn below<'a>(schema: SchemaNode<'a>, name: &str) -> Option<SchemaNode<'a>> {
-    if schema.has("properties") {
+fn child_schema<'a>(schema: SchemaNode<'a>, name: &str) -> Option<SchemaNode<'a>> {
+    if schema.is_set("properties") {
         schema.property(name)
     } else {
         schema.schema("additionalProperties")
@@ -50,7 +50,7 @@ fn below<'a>(schema: SchemaNode<'a>, name: &str) -> Option<SchemaNode<'a>> {
 }
 
 /// Reads `'name']`.
-fn bracketed(rest: &mut &str) -> Result<String, String> {
+fn parse_bracketed_name(rest: &mut &str) -> Result<String, String> {
     if rest.is_empty() {
         return Err(UNEXPECTED_END.to_owned());
     }
@@ -98,7 +98,7 @@ mod tests {
         let schema = json!({"properties": {"spec": {"properties": {
             "a.b": {"type": "string"}, "m": {"additionalProperties": {"type": "integer"}}}}}});
         let find = |path: &str, brackets| {
-            find(path, SchemaNode(&schema), brackets)
+            resolve(path, SchemaNode(&schema), brackets)
                 .map(|f| (f.names.join("/"), f.schema.text("type").to_owned()))
         };
         let found = |names: &str, kind: &str| Ok((names.to_owned(), kind.to_owned()));

@@ -41,14 +41,16 @@ const STRING_FORMATS: [&str; 26] = [
 
 /// The warnings for unrecognized formats that `old` did not already use.
 pub fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let known = old.map(unrecognized).unwrap_or_default();
-    let formats = unrecognized(new).into_iter().filter(|f| !known.contains(f));
+    let known = old.map(unrecognized_formats).unwrap_or_default();
+    let formats = unrecognized_formats(new)
+        .into_iter()
+        .filter(|f| !known.contains(f));
     formats
         .map(|f| format!("unrecognized format {f:?}"))
         .collect()
 }
 
-fn unrecognized(definition: &Value) -> BTreeSet<&str> {
+fn unrecognized_formats(definition: &Value) -> BTreeSet<&str> {
     let mut found = BTreeSet::new();
     if is_deeper_than(definition, DEPTH_MAX) {
         return found;

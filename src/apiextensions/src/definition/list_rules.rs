@@ -9,7 +9,7 @@ use super::node::SchemaNode;
 
 const LIST_TYPE: &str = "x-kubernetes-list-type";
 const MAP_TYPE: &str = "x-kubernetes-map-type";
-const KEYS: &str = "x-kubernetes-list-map-keys";
+const LIST_MAP_KEYS: &str = "x-kubernetes-list-map-keys";
 
 pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     if schema.get(MAP_TYPE).is_some() {
@@ -32,7 +32,7 @@ pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNo
             errors.not_supported(&at.child(LIST_TYPE), list_type, &supported);
         }
     }
-    if schema.has(KEYS) && list_type != Some("map") {
+    if schema.is_set(LIST_MAP_KEYS) && list_type != Some("map") {
         let why = "must be map if x-kubernetes-list-map-keys is non-empty";
         match list_type {
             None => errors.required(&at.child(LIST_TYPE), why),
@@ -49,7 +49,7 @@ pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNo
             errors.forbidden(&at.child("nullable"), why);
         }
         if list_type == "map" {
-            validate_key_fields(errors, &at, schema.list(KEYS), items);
+            validate_key_fields(errors, &at, schema.list(LIST_MAP_KEYS), items);
         }
     }
 }
@@ -87,8 +87,8 @@ fn validate_set_items(errors: &mut Errors, at: &FieldPath<'_>, items: SchemaNode
 
 /// Validates the keys of a list of the type `map`.
 fn validate_keys(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
-    let keys_at = at.child(KEYS);
-    if !schema.has(KEYS) {
+    let keys_at = at.child(LIST_MAP_KEYS);
+    if !schema.is_set(LIST_MAP_KEYS) {
         let why = "must not be empty if x-kubernetes-list-type is map";
         errors.required(&keys_at, why);
     }
@@ -109,9 +109,9 @@ fn validate_keys(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>
         errors.invalid(&at.child("type"), kind, why);
         return;
     }
-    let (properties, keys) = (at.child("properties"), schema.get(KEYS));
+    let (properties, keys) = (at.child("properties"), schema.get(LIST_MAP_KEYS));
     let mut seen = BTreeSet::new();
-    for key in schema.list(KEYS).iter().filter_map(Value::as_str) {
+    for key in schema.list(LIST_MAP_KEYS).iter().filter_map(Value::as_str) {
         let keys_value = keys.unwrap_or(&Value::Null);
         match items.property(key).map(|p| p.text("type")) {
             Some("array" | "object") => {
@@ -146,7 +146,7 @@ fn validate_key_fields(
             continue;
         };
         let at = properties.key(key);
-        if !required.contains(key) && !property.has("default") {
+        if !required.contains(key) && !property.is_set("default") {
             let why = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
             errors.required(&at.child("default"), why);
         }

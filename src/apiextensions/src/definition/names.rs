@@ -37,7 +37,7 @@ struct Condition {
 
 /// The new status of a CRD; `None` if nothing changes. `others` are all other CRDs; those in the
 /// same group keep their accepted names. `now` is RFC 3339 text.
-pub fn status(definition: &Value, others: &[&Value], now: &str) -> Option<Value> {
+pub fn updated_status(definition: &Value, others: &[&Value], now: &str) -> Option<Value> {
     let old = definition.get("status").unwrap_or(&Value::Null);
     let mut status = old.as_object().cloned().unwrap_or_default();
     let (names, mut accepted) = accept_names(definition, others);
@@ -46,18 +46,22 @@ pub fn status(definition: &Value, others: &[&Value], now: &str) -> Option<Value>
         accepted.reason = "NoConflicts";
         accepted.message = "no conflicts found".to_owned();
     }
-    let established = established(definition, accepted.status == "True");
+    let established = established_condition(definition, accepted.status == "True");
     let mut conditions = list(old, &["conditions"]).to_vec();
     set_condition(&mut conditions, accepted, now);
     if let Some(established) = established {
         set_condition(&mut conditions, established, now);
     }
-    if let Some(approved) = approved(definition) {
+    if let Some(approved) = approval_condition(definition) {
         set_condition(&mut conditions, approved, now);
     }
     let is_terminating = !text(definition, &["metadata", "deletionTimestamp"]).is_empty();
-    if is_terminating && find(&conditions, "Terminating").is_none() {
-        set_condition(&mut conditions, terminating(Cleanup::Pending), now);
+    if is_terminating && find_condition(&conditions, "Terminating").is_none() {
+        set_condition(
+            &mut conditions,
+            terminating_condition(Cleanup::Pending),
+            now,
+        );
     }
     status.insert("conditions".to_owned(), Value::Array(conditions));
     if list(old, &["storedVersions"]).is_empty()
@@ -73,7 +77,7 @@ pub fn status(definition: &Value, others: &[&Value], now: &str) -> Option<Value>
 pub fn cleanup_status(definition: &Value, cleanup: Cleanup, now: &str) -> Option<Value> {
     let old = definition.get("status").unwrap_or(&Value::Null);
     let mut conditions = list(old, &["conditions"]).to_vec();
-    set_condition(&mut conditions, terminating(cleanup), now);
+    set_condition(&mut conditions, terminating_condition(cleanup), now);
     let mut status = old.as_object().cloned().unwrap_or_default();
     status.insert("conditions".to_owned(), Value::Array(conditions));
     let status = Value::Object(status);
@@ -82,7 +86,7 @@ pub fn cleanup_status(definition: &Value, cleanup: Cleanup, now: &str) -> Option
 
 /// Whether a condition of the definition is true.
 pub fn is_condition_true(definition: &Value, kind: &str) -> bool {
-    find(list(definition, &["status", "conditions"]), kind)
+    find_condition(list(definition, &["status", "conditions"]), kind)
         .is_some_and(|c| text(c, &["status"]) == "True")
 }
 
@@ -139,8 +143,9 @@ fn accept_names(definition: &Value, others: &[&Value]) -> (Map<String, Value>, C
         ("kind", &kinds, "KindConflict"),
         ("listKind", &kinds, "ListKindConflict"),
     ] {
-        let mut checked: BTreeSet<&str> = texts(current.get(key)).collect();
-        let conflicts = texts(requested.get(key)).filter(|n| checked.insert(n) && used.contains(n));
+        let mut checked: BTreeSet<&str> = names_in_field(current.get(key)).collect();
+        let conflicts =
+            names_in_field(requested.get(key)).filter(|n| checked.insert(n) && used.contains(n));
         let conflicts: Vec<&str> = conflicts.collect();
         if conflicts.is_empty() {
             accept(key, requested.get(key));
@@ -157,14 +162,14 @@ fn accept_names(definition: &Value, others: &[&Value]) -> (Map<String, Value>, C
 }
 
 /// The names in a field that holds one name or a list of names.
-fn texts(field: Option<&Value>) -> impl Iterator<Item = &str> {
+fn names_in_field(field: Option<&Value>) -> impl Iterator<Item = &str> {
     let list = field.and_then(Value::as_array).into_iter().flatten();
     field.into_iter().chain(list).filter_map(Value::as_str)
 }
 
 /// The `Established` condition, if it changes. It stays true even if the names are later changed to
 /// conflicting ones.
-fn established(definition: &Value, names_accepted: bool) -> Option<Condition> {
+fn established_condition(definition: &Value, names_accepted: bool) -> Option<Condition> {
     let conditions = list(definition, &["status", "conditions"]);
     if is_condition_true(definition, "Established") {
         return None;
@@ -172,7 +177,7 @@ fn established(definition: &Value, names_accepted: bool) -> Option<Condition> {
     let bundle = ["spec", "conversion", "webhook", "clientConfig", "caBundle"];
     let bundle = text(definition, &bundle);
     let (status, reason, message) = if !names_accepted {
-        if find(conditions, "Established").is_some() {
+        if find_condition(conditions, "Established").is_some() {
             return None;
         }
         ("False", "NotAccepted", "not all names are accepted")
@@ -192,11 +197,11 @@ fn established(definition: &Value, names_accepted: bool) -> Option<Condition> {
 }
 
 /// The API approval condition of CRDs in the protected Kubernetes groups.
-fn approved(definition: &Value) -> Option<Condition> {
+fn approval_condition(definition: &Value) -> Option<Condition> {
     if !approval::is_protected(text(definition, &["spec", "group"])) {
         return None;
     }
-    let (state, message) = approval::state(approval::annotation(definition));
+    let (state, message) = approval::classify(approval::annotation(definition));
     let (status, reason) = match state {
         Approval::Approved => ("True", "ApprovedAnnotation"),
         Approval::Bypassed => ("False", "UnapprovedAnnotation"),
@@ -211,7 +216,7 @@ fn approved(definition: &Value) -> Option<Condition> {
     })
 }
 
-fn terminating(cleanup: Cleanup) -> Condition {
+fn terminating_condition(cleanup: Cleanup) -> Condition {
     let (status, reason, message) = match cleanup {
         Cleanup::Pending => (
             "True",
@@ -242,7 +247,7 @@ fn terminating(cleanup: Cleanup) -> Condition {
     }
 }
 
-fn find<'a>(conditions: &'a [Value], kind: &str) -> Option<&'a Value> {
+fn find_condition<'a>(conditions: &'a [Value], kind: &str) -> Option<&'a Value> {
     conditions.iter().find(|c| text(c, &["type"]) == kind)
 }
 
@@ -284,11 +289,11 @@ mod tests {
     }
 
     fn with_status(mut definition: Value, others: &[&Value]) -> Value {
-        definition["status"] = status(&definition, others, NOW).expect("it changes");
+        definition["status"] = updated_status(&definition, others, NOW).expect("it changes");
         definition
     }
 
-    fn shown(definition: &Value) -> Vec<String> {
+    fn condition_summaries(definition: &Value) -> Vec<String> {
         let conditions = list(definition, &["status", "conditions"]).iter();
         let shown = conditions.map(|c| {
             let part = |key| text(c, &[key]);
@@ -306,8 +311,8 @@ mod tests {
             "NamesAccepted=True NoConflicts",
             "Established=True InitialNamesAccepted",
         ];
-        assert_eq!(shown(&first), expected);
-        assert_eq!(status(&first, &[], "later"), None);
+        assert_eq!(condition_summaries(&first), expected);
+        assert_eq!(updated_status(&first, &[], "later"), None);
     }
 
     #[test]
@@ -315,7 +320,10 @@ mod tests {
         let mut leases = definition("leases", "Other");
         leases["spec"]["group"] = "coordination.k8s.io".into();
         let leases = with_status(leases, &[]);
-        assert_eq!(shown(&leases)[0], "NamesAccepted=False PluralConflict");
+        assert_eq!(
+            condition_summaries(&leases)[0],
+            "NamesAccepted=False PluralConflict"
+        );
     }
 
     #[test]
@@ -326,15 +334,18 @@ mod tests {
             "NamesAccepted=False ListKindConflict",
             "Established=False NotAccepted",
         ];
-        assert_eq!(shown(&second), expected);
+        assert_eq!(condition_summaries(&second), expected);
         assert_eq!(
             second["status"]["acceptedNames"],
             json!({"plural": "bs", "kind": ""})
         );
-        assert_eq!(status(&second, &[&first], "later"), None);
+        assert_eq!(updated_status(&second, &[&first], "later"), None);
 
         let freed = with_status(second.clone(), &[]);
-        assert_eq!(shown(&freed)[1], "Established=True InitialNamesAccepted");
+        assert_eq!(
+            condition_summaries(&freed)[1],
+            "Established=True InitialNamesAccepted"
+        );
         let mut elsewhere = first.clone();
         elsewhere["spec"]["group"] = "example.org".into();
         assert_eq!(with_status(second, &[&elsewhere]), freed);
@@ -350,7 +361,7 @@ mod tests {
             "NamesAccepted=False ShortNamesConflict",
             "Established=True InitialNamesAccepted",
         ];
-        assert_eq!(shown(&second), expected);
+        assert_eq!(condition_summaries(&second), expected);
         let message = "[\"as\" is already in use, \"a\" is already in use]";
         assert_eq!(second["status"]["conditions"][0]["message"], message);
         assert_eq!(second["status"]["acceptedNames"].get("shortNames"), None);
@@ -362,12 +373,12 @@ mod tests {
         v["spec"]["group"] = "x.k8s.io".into();
         let kind = "KubernetesAPIApprovalPolicyConformant";
         assert_eq!(
-            shown(&with_status(v.clone(), &[]))[2],
+            condition_summaries(&with_status(v.clone(), &[]))[2],
             format!("{kind}=False MissingAnnotation")
         );
         v["metadata"] = json!({"annotations": {approval::ANNOTATION: "https://example.com/1"}});
         assert_eq!(
-            shown(&with_status(v, &[]))[2],
+            condition_summaries(&with_status(v, &[]))[2],
             format!("{kind}=True ApprovedAnnotation")
         );
     }
@@ -377,7 +388,10 @@ mod tests {
         let mut v = with_status(definition("as", "A"), &[]);
         v["metadata"] = json!({"deletionTimestamp": NOW});
         let mut v = with_status(v, &[]);
-        assert_eq!(shown(&v)[2], "Terminating=True InstanceDeletionPending");
+        assert_eq!(
+            condition_summaries(&v)[2],
+            "Terminating=True InstanceDeletionPending"
+        );
         for (cleanup, expected) in [
             (
                 Cleanup::InProgress,
@@ -389,9 +403,9 @@ mod tests {
             ),
         ] {
             v["status"] = cleanup_status(&v, cleanup, NOW).expect("it changes");
-            assert_eq!(shown(&v)[2], expected);
+            assert_eq!(condition_summaries(&v)[2], expected);
             assert_eq!(cleanup_status(&v, cleanup, NOW), None);
-            assert_eq!(status(&v, &[], NOW), None);
+            assert_eq!(updated_status(&v, &[], NOW), None);
         }
     }
 
@@ -400,7 +414,7 @@ mod tests {
         let mut v = definition("as", "A");
         v["spec"]["conversion"] = json!({"webhook": {"clientConfig": {"caBundle": "eA=="}}});
         assert_eq!(
-            shown(&with_status(v, &[]))[1],
+            condition_summaries(&with_status(v, &[]))[1],
             "Established=False InvalidCABundle"
         );
     }

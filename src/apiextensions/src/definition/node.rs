@@ -43,7 +43,7 @@ impl<'a> SchemaNode<'a> {
     }
 
     /// Whether the field has a value other than its default.
-    pub(super) fn has(self, key: &str) -> bool {
+    pub(super) fn is_set(self, key: &str) -> bool {
         self.get(key).is_some_and(|v| {
             let empty = match v {
                 Value::Bool(b) => !b,
@@ -72,7 +72,10 @@ impl<'a> SchemaNode<'a> {
         self.list(key).iter().map(SchemaNode)
     }
 
-    pub(super) fn map(self, key: &str) -> impl Iterator<Item = (&'a str, SchemaNode<'a>)> {
+    pub(super) fn named_schemas(
+        self,
+        key: &str,
+    ) -> impl Iterator<Item = (&'a str, SchemaNode<'a>)> {
         let map = self.0.get(key).and_then(Value::as_object);
         let entries = map.into_iter().flat_map(Map::iter);
         entries.map(|(k, v)| (k.as_str(), SchemaNode(v)))
@@ -92,7 +95,7 @@ impl<'a> SchemaNode<'a> {
         let has_only_type = |v: &Value, wanted: &str| {
             let node = SchemaNode(v);
             let keys = v.as_object().into_iter().flat_map(Map::keys);
-            node.text("type") == wanted && keys.filter(|k| node.has(k)).count() == 1
+            node.text("type") == wanted && keys.filter(|k| node.is_set(k)).count() == 1
         };
         match self.list("anyOf") {
             [first, second] => has_only_type(first, "integer") && has_only_type(second, "string"),
@@ -107,7 +110,9 @@ impl<'a> SchemaNode<'a> {
         let listed = JUNCTORS.into_iter().chain(["items"]);
         let listed = listed.flat_map(move |key| self.schemas(key));
         let named = ["properties", "patternProperties", "definitions"];
-        let named = named.into_iter().flat_map(move |key| self.map(key));
+        let named = named
+            .into_iter()
+            .flat_map(move |key| self.named_schemas(key));
         single.chain(listed).chain(named.map(|(_, schema)| schema))
     }
 }

@@ -22,11 +22,11 @@ struct SchemaPosition<'a> {
     /// them.
     in_metadata: bool,
     /// The reason why defaults are forbidden here, if they are.
-    without_defaults: Option<NoDefaults<'a>>,
+    defaults_forbidden: Option<DefaultsForbiddenReason<'a>>,
 }
 
 #[derive(Clone, Copy)]
-enum NoDefaults<'a> {
+enum DefaultsForbiddenReason<'a> {
     TopLevel(&'a str),
     MetadataMap,
 }
@@ -44,28 +44,28 @@ fn validate_schema(
     is_root: bool,
 ) {
     validate_fields(errors, at, schema, position);
-    if schema.has("additionalProperties") {
+    if schema.is_set("additionalProperties") {
         let at = at.child("additionalProperties");
-        if schema.has("properties") && schema.get("additionalProperties") != Some(&true.into()) {
+        if schema.is_set("properties") && schema.get("additionalProperties") != Some(&true.into()) {
             let why = "additionalProperties and properties are mutual exclusive";
             errors.forbidden(&at, why);
         }
         if let Some(values) = schema.schema("additionalProperties") {
             let mut position = position;
             if position.in_metadata {
-                position.without_defaults = Some(NoDefaults::MetadataMap);
+                position.defaults_forbidden = Some(DefaultsForbiddenReason::MetadataMap);
             }
             validate_schema(errors, &at, values, position, false);
         }
     }
     let is_object = is_root || schema.is_true("x-kubernetes-embedded-resource");
     let properties = at.child("properties");
-    for (name, property) in schema.map("properties") {
+    for (name, property) in schema.named_schemas("properties") {
         let mut position = position;
         if is_object && matches!(name, "metadata" | "kind" | "apiVersion") {
             position.in_metadata = true;
             if is_root {
-                position.without_defaults = Some(NoDefaults::TopLevel(name));
+                position.defaults_forbidden = Some(DefaultsForbiddenReason::TopLevel(name));
             }
         }
         validate_schema(errors, &properties.key(name), property, position, false);
@@ -103,13 +103,16 @@ fn validate_fields(
     if !kind.is_empty() && !TYPES.contains(&kind) {
         errors.not_supported(&at.child("type"), kind, &TYPES);
     }
-    if let Some(position) = position.without_defaults.filter(|_| schema.has("default")) {
+    if let Some(position) = position
+        .defaults_forbidden
+        .filter(|_| schema.is_set("default"))
+    {
         let at = at.child("default");
         match position {
-            NoDefaults::TopLevel(name) => {
+            DefaultsForbiddenReason::TopLevel(name) => {
                 errors.forbidden(&at, format!("must not be set in top-level {name}"));
             }
-            NoDefaults::MetadataMap => errors.forbidden(
+            DefaultsForbiddenReason::MetadataMap => errors.forbidden(
                 &at,
                 "must not be set inside additionalProperties applying to object metadata",
             ),
@@ -123,7 +126,7 @@ fn validate_fields(
         "dependencies",
         "$ref",
     ] {
-        if schema.has(key) {
+        if schema.is_set(key) {
             errors.forbidden(&at.child(key), format!("{key} is not supported"));
         }
     }
@@ -183,7 +186,7 @@ fn validate_rule(
         errors.invalid(&at, path, ONE_LINE);
     }
     // `true`: the path may use the notation `['name']`.
-    if !path.is_empty() && field_path::find(path, schema, true).is_err() {
+    if !path.is_empty() && field_path::resolve(path, schema, true).is_err() {
         errors.invalid(&at, path, "must be a valid path");
     }
 }

@@ -16,7 +16,7 @@ enum Level {
 }
 
 /// The reason why the schema uses something that structural schemas do not support, if it does.
-pub(super) fn unsupported(schema: SchemaNode<'_>) -> Option<String> {
+pub(super) fn unsupported_keyword_error(schema: SchemaNode<'_>) -> Option<String> {
     const FIELDS: [(&str, &str); 7] = [
         ("id", "id"),
         ("$schema", "schema"),
@@ -26,7 +26,7 @@ pub(super) fn unsupported(schema: SchemaNode<'_>) -> Option<String> {
         ("additionalItems", "additionalItems"),
         ("definitions", "definitions"),
     ];
-    if let Some((_, name)) = FIELDS.iter().find(|(key, _)| schema.has(key)) {
+    if let Some((_, name)) = FIELDS.iter().find(|(key, _)| schema.is_set(key)) {
         return Some(format!("OpenAPIV3Schema '{name}' is not supported"));
     }
     if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&false.into()) {
@@ -37,10 +37,10 @@ pub(super) fn unsupported(schema: SchemaNode<'_>) -> Option<String> {
     if !schema.list("items").is_empty() {
         return Some("OpenAPIV3Schema 'items' must be a schema, but is an array".to_owned());
     }
-    schema.children().find_map(unsupported)
+    schema.children().find_map(unsupported_keyword_error)
 }
 
-/// Validates a schema for which [`unsupported`] found nothing. The errors are sorted by their text.
+/// Validates a schema for which [`unsupported_keyword_error`] found nothing. The errors are sorted by their text.
 pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     let start = errors.len();
     validate_invariants(errors, at, schema, Level::Root);
@@ -61,12 +61,12 @@ fn validate_invariants(
         None if kind == "array" => errors.required(&at.child("items"), "must be specified"),
         None => {}
     }
-    for (name, property) in schema.map("properties") {
+    for (name, property) in schema.named_schemas("properties") {
         let at = at.child("properties");
         validate_invariants(errors, &at.key(name), property, Level::Field);
     }
     let embedded = schema.is_true("x-kubernetes-embedded-resource");
-    if schema.has("additionalProperties") {
+    if schema.is_set("additionalProperties") {
         let at = at.child("additionalProperties");
         if level == Level::Root {
             errors.forbidden(&at, "must not be used at the root");
@@ -85,11 +85,11 @@ fn validate_invariants(
         any_of: schema.is_int_or_string_any_of(),
         first_any_of: first_all_of.is_some_and(SchemaNode::is_int_or_string_any_of),
     };
-    validate_restrictions(errors, at, schema, excepted);
+    validate_junctors(errors, at, schema, excepted);
     validate_type(errors, at, schema, level);
     validate_meta_fields(errors, at, schema, level);
     let preserves = schema.is_true("x-kubernetes-preserve-unknown-fields");
-    if embedded && !preserves && !schema.has("properties") {
+    if embedded && !preserves && !schema.is_set("properties") {
         let why = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
         errors.required(&at.child("properties"), why);
     }
@@ -162,9 +162,9 @@ fn validate_meta_fields(
     let may_be_set = |key: &str| match key {
         "type" | "default" => true,
         "properties" => metadata
-            .map(key)
+            .named_schemas(key)
             .all(|(name, _)| matches!(name, "name" | "generateName")),
-        _ => !metadata.has(key),
+        _ => !metadata.is_set(key),
     };
     let mut keys = metadata.0.as_object().into_iter().flat_map(|m| m.keys());
     if level == Level::Root && !keys.all(|key| may_be_set(key)) {
@@ -183,7 +183,7 @@ struct IntOrStringExceptions {
 }
 
 /// Validates the `allOf`, `anyOf`, `oneOf` and `not` of a schema.
-fn validate_restrictions(
+fn validate_junctors(
     errors: &mut Errors,
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
@@ -257,7 +257,7 @@ fn validate_nested(
         ),
         ("x-kubernetes-validations", "must be empty to be structural"),
     ];
-    validate_restrictions(errors, at, schema, excepted);
+    validate_junctors(errors, at, schema, excepted);
     if let Some(items) = schema.schema("items") {
         validate_nested(
             errors,
@@ -267,7 +267,7 @@ fn validate_nested(
         );
     }
     let properties = at.child("properties");
-    for (name, property) in schema.map("properties") {
+    for (name, property) in schema.named_schemas("properties") {
         validate_nested(
             errors,
             &properties.key(name),
@@ -277,7 +277,7 @@ fn validate_nested(
     }
     for (key, why) in FORBIDDEN {
         let allows_nothing = schema.get(key) == Some(&false.into());
-        if schema.has(key) && !(key == "additionalProperties" && allows_nothing) {
+        if schema.is_set(key) && !(key == "additionalProperties" && allows_nothing) {
             errors.forbidden(&at.child(key), why);
         }
     }
@@ -326,7 +326,7 @@ fn validate_fields_exist(
         validate_fields_exist(errors, items, structure.schema("items"), paths);
     }
     let (at, restricted_at) = (at.child("properties"), restricted_at.child("properties"));
-    for (name, property) in restriction.map("properties") {
+    for (name, property) in restriction.named_schemas("properties") {
         let paths = (&at.key(name), &restricted_at.key(name));
         validate_fields_exist(errors, property, structure.property(name), paths);
     }

@@ -199,7 +199,7 @@ fn unsupported_fields_are_refused() {
 }
 
 #[test]
-fn versions_are_validated_where_they_differ() {
+fn error_paths_name_a_version_only_if_the_versions_differ() {
     let scale = |path: &str| json!({"subresources": {"scale": {"specReplicasPath": path, "statusReplicasPath": ".status.n"}}});
     let why = "should be a json path under .spec";
     let both = definition(&[scale(".x"), scale(".x")]);
@@ -249,7 +249,7 @@ fn versions_are_validated_where_they_differ() {
 }
 
 #[test]
-fn the_status_is_a_part_of_the_schema() {
+fn the_status_subresource_restricts_the_root_schema() {
     let mut version = with_schema(json!({"type": "object", "maxProperties": 3}));
     version["subresources"] = json!({"status": {}});
     let found = errors(&definition(&[version]));
@@ -341,7 +341,7 @@ fn malformed_definitions_do_not_panic() {
             validate(&defaulted);
             validate_update(&v, &defaulted);
             warnings(&v, Some(&defaulted));
-            super::names::status(&v, &[&defaulted], "");
+            super::names::updated_status(&v, &[&defaulted], "");
         }
         let schema = json!({"type": value, "properties": value, "items": value, "allOf": value, "anyOf": [value], "not": value,
             "default": value, "required": value, "x-kubernetes-validations": [value], "additionalProperties": value,

@@ -17,7 +17,7 @@ use super::approval::{self, Approval};
 use super::errors::{Errors, FieldPath};
 use super::names::is_condition_true;
 use super::node::{SchemaNode, is_deeper_than};
-use super::version_rules::{Part, Versions};
+use super::version_rules::{PerVersionField, Versions};
 use super::{
     ca_bundle, conversion_rules, default_rules, schema_rules, structural_rules, version_rules,
 };
@@ -120,7 +120,7 @@ fn validate_spec(errors: &mut Errors, at: &FieldPath<'_>, definition: &Value, ol
         .filter(|v| v.get("storage") == Some(&true.into()));
     let mut invalid = |why: &str| {
         errors.add(&versions_at, |p| Error {
-            value: Some(shown_versions(spec, &parts)),
+            value: Some(format_versions_for_error(spec, &parts)),
             ..Error::new(ErrorKind::Invalid, p, None, why)
         });
     };
@@ -258,8 +258,8 @@ fn validate_approval(errors: &mut Errors, definition: &Value, old: Option<&Value
         return;
     }
     let annotation = approval::annotation(definition);
-    let (state, why) = approval::state(annotation);
-    if old.is_some_and(|old| approval::state(approval::annotation(old)).0 == state) {
+    let (state, why) = approval::classify(annotation);
+    if old.is_some_and(|old| approval::classify(approval::annotation(old)).0 == state) {
         return;
     }
     let (metadata, key) = (FieldPath::new("metadata"), approval::ANNOTATION);
@@ -278,7 +278,7 @@ pub(super) fn validate_schema(errors: &mut Errors, at: &FieldPath<'_>, schema: S
         let why = "nullable cannot be true at the root";
         errors.forbidden(&at.child("nullable"), why);
     }
-    let unsupported = structural_rules::unsupported(schema);
+    let unsupported = structural_rules::unsupported_keyword_error(schema);
     if unsupported.is_none() {
         let start = errors.len();
         structural_rules::validate(errors, at, schema);
@@ -303,7 +303,7 @@ pub(super) fn validate_schema(errors: &mut Errors, at: &FieldPath<'_>, schema: S
 
 /// The versions as upstream prints them in errors, without the fields that are equal in all of
 /// them.
-fn shown_versions(spec: &Value, parts: &Versions<'_>) -> String {
+fn format_versions_for_error(spec: &Value, parts: &Versions<'_>) -> String {
     let Some(versions) = spec.get("versions").and_then(Value::as_array) else {
         return "null".to_owned();
     };
@@ -320,10 +320,10 @@ fn shown_versions(spec: &Value, parts: &Versions<'_>) -> String {
             "DeprecationWarning".to_owned(),
             warning.cloned().unwrap_or_default(),
         ));
-        for part in Part::ALL {
+        for part in PerVersionField::ALL {
             let mut shown = part.key().to_owned();
             shown[..1].make_ascii_uppercase();
-            let own_part = parts.own(version, part);
+            let own_part = parts.version_specific(version, part);
             fields.push((shown, own_part.cloned().unwrap_or_default()));
         }
         let fields = fields.iter().map(|(key, value)| format!("{key:?}:{value}"));

@@ -61,7 +61,7 @@ const ROOT_FIELDS: [(&str, &str); 22] = [
 /// The versions of a CRD, and the parts that are equal in all of them.
 pub(super) struct Versions<'a> {
     pub(super) all: &'a [Value],
-    /// For each [`Part`]: `None` if the versions differ in it, `Some(None)` if none of them has it.
+    /// For each [`PerVersionField`]: `None` if the versions differ in it, `Some(None)` if none of them has it.
     common: [Option<Option<&'a Value>>; 4],
     /// The schemas before an update, by the name of their version.
     old_schemas: BTreeMap<&'a str, &'a Value>,
@@ -69,27 +69,27 @@ pub(super) struct Versions<'a> {
 
 /// A field of a version that upstream moves to the spec if it is equal in all versions.
 #[derive(Clone, Copy)]
-pub(super) enum Part {
+pub(super) enum PerVersionField {
     Schema,
     Subresources,
     Columns,
     SelectableFields,
 }
 
-impl Part {
-    pub(super) const ALL: [Part; 4] = [
-        Part::Schema,
-        Part::Subresources,
-        Part::Columns,
-        Part::SelectableFields,
+impl PerVersionField {
+    pub(super) const ALL: [PerVersionField; 4] = [
+        PerVersionField::Schema,
+        PerVersionField::Subresources,
+        PerVersionField::Columns,
+        PerVersionField::SelectableFields,
     ];
 
     pub(super) fn key(self) -> &'static str {
         match self {
-            Part::Schema => "schema",
-            Part::Subresources => "subresources",
-            Part::Columns => "additionalPrinterColumns",
-            Part::SelectableFields => "selectableFields",
+            PerVersionField::Schema => "schema",
+            PerVersionField::Subresources => "subresources",
+            PerVersionField::Columns => "additionalPrinterColumns",
+            PerVersionField::SelectableFields => "selectableFields",
         }
     }
 
@@ -104,18 +104,20 @@ impl Part {
 
 impl<'a> Versions<'a> {
     pub(super) fn new(all: &'a [Value], old: &'a [Value]) -> Versions<'a> {
-        let mut common = Part::ALL.map(|part| {
+        let mut common = PerVersionField::ALL.map(|part| {
             let first = all.first().and_then(|v| part.in_version(v));
             all.iter()
                 .all(|v| part.in_version(v) == first)
                 .then_some(first)
         });
         // Selectable fields refer to the schema, so they are shared only if the schema is.
-        if common[Part::Schema as usize].is_none() {
-            common[Part::SelectableFields as usize] = None;
+        if common[PerVersionField::Schema as usize].is_none() {
+            common[PerVersionField::SelectableFields as usize] = None;
         }
         let old_schemas = old.iter().filter_map(|v| {
-            let schema = Part::Schema.in_version(v).and_then(schema_in);
+            let schema = PerVersionField::Schema
+                .in_version(v)
+                .and_then(openapi_schema);
             Some((text(v, &["name"]), schema?))
         });
         Versions {
@@ -132,7 +134,11 @@ impl<'a> Versions<'a> {
     }
 
     /// A part of this version, unless it is equal in all versions.
-    pub(super) fn own<'v>(&self, version: &'v Value, part: Part) -> Option<&'v Value> {
+    pub(super) fn version_specific<'v>(
+        &self,
+        version: &'v Value,
+        part: PerVersionField,
+    ) -> Option<&'v Value> {
         match self.common[part as usize] {
             Some(_) => None,
             None => part.in_version(version),
@@ -140,7 +146,7 @@ impl<'a> Versions<'a> {
     }
 
     /// A part that is equal in all versions.
-    fn common(&self, part: Part) -> Option<&'a Value> {
+    fn common(&self, part: PerVersionField) -> Option<&'a Value> {
         self.common[part as usize].flatten()
     }
 }
@@ -153,12 +159,19 @@ pub(super) fn validate_version(
     version: &Value,
 ) {
     validate_deprecation(errors, at, version);
-    if let Some(schema) = versions.own(version, Part::Schema).and_then(schema_in) {
+    if let Some(schema) = versions
+        .version_specific(version, PerVersionField::Schema)
+        .and_then(openapi_schema)
+    {
         let at = at.child("schema");
         let is_new = !versions.had_schema(version, schema);
-        validate_schema_of(errors, &at, schema, (has_status(version), is_new));
+        validate_version_schema(errors, &at, schema, (has_status(version), is_new));
     }
-    let own_part = |part| versions.own(version, part).map(|v| (v, version));
+    let own_part = |part| {
+        versions
+            .version_specific(version, part)
+            .map(|v| (v, version))
+    };
     validate_parts(errors, at, own_part);
 }
 
@@ -167,17 +180,20 @@ pub(super) fn validate_common(errors: &mut Errors, at: &FieldPath<'_>, versions:
     let Some(first) = versions.all.first() else {
         return;
     };
-    if let Some(schema) = versions.common(Part::Schema).and_then(schema_in) {
+    if let Some(schema) = versions
+        .common(PerVersionField::Schema)
+        .and_then(openapi_schema)
+    {
         let at = at.child("validation");
         let has_status = versions.all.iter().any(has_status);
         let is_new = !versions.all.iter().any(|v| versions.had_schema(v, schema));
-        validate_schema_of(errors, &at, schema, (has_status, is_new));
+        validate_version_schema(errors, &at, schema, (has_status, is_new));
     }
     validate_parts(errors, at, |part| versions.common(part).map(|v| (v, first)));
 }
 
 /// Validates the schema of a version, or of all of them.
-fn validate_schema_of(
+fn validate_version_schema(
     errors: &mut Errors,
     at: &FieldPath<'_>,
     schema: &Value,
@@ -197,18 +213,18 @@ fn validate_schema_of(
 fn validate_parts<'a>(
     errors: &mut Errors,
     at: &FieldPath<'_>,
-    part: impl Fn(Part) -> Option<(&'a Value, &'a Value)>,
+    part: impl Fn(PerVersionField) -> Option<(&'a Value, &'a Value)>,
 ) {
-    if let Some((subresources, _)) = part(Part::Subresources) {
+    if let Some((subresources, _)) = part(PerVersionField::Subresources) {
         validate_subresources(errors, &at.child("subresources"), subresources);
     }
-    if let Some((columns, _)) = part(Part::Columns) {
+    if let Some((columns, _)) = part(PerVersionField::Columns) {
         let at = at.child("additionalPrinterColumns");
         for (i, column) in columns.as_array().into_iter().flatten().enumerate() {
             validate_column(errors, &at.index(i), SchemaNode(column));
         }
     }
-    if let Some((fields, version)) = part(Part::SelectableFields) {
+    if let Some((fields, version)) = part(PerVersionField::SelectableFields) {
         let at = at.child("selectableFields");
         let fields = fields.as_array().map_or(&[][..], Vec::as_slice);
         match get(version, &SCHEMA).filter(|s| s.is_object()) {
@@ -222,7 +238,7 @@ fn validate_parts<'a>(
     }
 }
 
-fn schema_in(validation: &Value) -> Option<&Value> {
+fn openapi_schema(validation: &Value) -> Option<&Value> {
     validation.get(SCHEMA[1]).filter(|s| s.is_object())
 }
 
@@ -268,7 +284,7 @@ fn validate_subresources(errors: &mut Errors, at: &FieldPath<'_>, subresources: 
         let (path, at) = (scale.text(key), at.child(key));
         if path.is_empty() {
             errors.required(&at, "");
-        } else if is_simple_path(errors, &at, path) && !path.starts_with(prefix) {
+        } else if validate_simple_path(errors, &at, path) && !path.starts_with(prefix) {
             let parent = prefix.trim_end_matches('.');
             errors.invalid(&at, path, format!("should be a json path under {parent}"));
         }
@@ -276,13 +292,13 @@ fn validate_subresources(errors: &mut Errors, at: &FieldPath<'_>, subresources: 
     let key = "labelSelectorPath";
     let (path, at) = (scale.text(key), at.child(key));
     let is_below = |path: &str| path.starts_with(".spec.") || path.starts_with(".status.");
-    if !path.is_empty() && is_simple_path(errors, &at, path) && !is_below(path) {
+    if !path.is_empty() && validate_simple_path(errors, &at, path) && !is_below(path) {
         let why = "should be a json path under either .spec or .status";
         errors.invalid(&at, path, why);
     }
 }
 
-fn is_simple_path(errors: &mut Errors, at: &FieldPath<'_>, path: &str) -> bool {
+fn validate_simple_path(errors: &mut Errors, at: &FieldPath<'_>, path: &str) -> bool {
     let valid = path.starts_with('.');
     if !valid {
         errors.invalid(at, path, "must be a simple json path starting with .");
@@ -309,7 +325,7 @@ fn validate_column(errors: &mut Errors, at: &FieldPath<'_>, column: SchemaNode<'
     if path.is_empty() {
         errors.required(&at, "");
     } else {
-        is_simple_path(errors, &at, path);
+        validate_simple_path(errors, &at, path);
     }
 }
 
@@ -328,7 +344,7 @@ fn validate_selectable(
             continue;
         }
         // `false`: the notation `['name']` is not allowed here.
-        let found = match field_path::find(path, schema, false) {
+        let found = match field_path::resolve(path, schema, false) {
             Ok(found) => found,
             Err(why) => {
                 errors.invalid(&at, path, format!("is an invalid path: {why}"));
@@ -364,7 +380,7 @@ fn validate_root_with_status(errors: &mut Errors, at: &FieldPath<'_>, schema: Sc
     }
     let keys = schema.0.as_object().into_iter().flat_map(|m| m.keys());
     let is_allowed = |key: &str| ROOT_FIELDS.iter().any(|(allowed, _)| *allowed == key);
-    if keys.filter(|k| schema.has(k)).any(|k| !is_allowed(k)) {
+    if keys.filter(|k| schema.is_set(k)).any(|k| !is_allowed(k)) {
         let allowed = ROOT_FIELDS.map(|(_, go_name)| go_name).join(" ");
         let why = format!(
             "only [{allowed}] fields are allowed at the root of the schema if the status subresource is enabled"

@@ -36,13 +36,13 @@ struct SchemaContext<'a> {
     cardinality: Option<u64>,
     /// The outermost list or map whose values cannot be matched with old values, so that `oldSelf`
     /// is not allowed.
-    uncorrelated: Option<&'a ValuePath<'a>>,
+    uncorrelatable_ancestor: Option<&'a ValuePath<'a>>,
     depth: usize,
 }
 
 impl<'a> SchemaContext<'a> {
     /// The context of a direct subschema.
-    fn below<'b>(
+    fn child<'b>(
         &self,
         value_path: &'b ValuePath<'b>,
         declaration: Option<&'b Declaration>,
@@ -67,7 +67,7 @@ struct Compiler {
     error_bytes: usize,
     cost: u64,
     /// The cost and the path of the most expensive rules, the highest cost first.
-    expensive: Vec<(u64, Path)>,
+    most_expensive_rules: Vec<(u64, Path)>,
 }
 
 pub(super) fn compile(schema: &Value, at: &Path) -> (Option<SchemaRules>, Vec<Error>) {
@@ -77,12 +77,12 @@ pub(super) fn compile(schema: &Value, at: &Path) -> (Option<SchemaRules>, Vec<Er
         declaration: None,
         is_resource: true,
         cardinality: Some(1),
-        uncorrelated: None,
+        uncorrelatable_ancestor: None,
         depth: 0,
     };
     let node = compiler.compile(schema, root);
     if compiler.cost > SCHEMA_COST_MAX {
-        for (_, path) in std::mem::take(&mut compiler.expensive) {
+        for (_, path) in std::mem::take(&mut compiler.most_expensive_rules) {
             let message = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
             compiler.report(Error::forbidden(&path, message));
         }
@@ -134,8 +134,8 @@ impl Compiler {
             declaration: context.declaration.or(new_declaration.as_ref()),
             ..context
         };
-        let mut node = self.compile_below(schema, context);
-        node.kind = text(schema, &["type"]).to_owned();
+        let mut node = self.compile_subschemas(schema, context);
+        node.json_type = text(schema, &["type"]).to_owned();
         if let Some(declaration) = context.declaration.filter(|_| !rules.is_empty()) {
             self.compile_rules(&mut node, schema, rules, declaration, context);
             node.declaration = Some(declaration.clone());
@@ -147,7 +147,7 @@ impl Compiler {
         has_rules.then_some(node)
     }
 
-    fn compile_below(&mut self, schema: &Value, context: SchemaContext<'_>) -> SchemaRules {
+    fn compile_subschemas(&mut self, schema: &Value, context: SchemaContext<'_>) -> SchemaRules {
         let values = schema.get("additionalProperties").filter(|v| v.is_object());
         let is_list = text(schema, &["type"]) == "array";
         let factor = match (values, is_list) {
@@ -164,7 +164,7 @@ impl Compiler {
         let mut node = SchemaRules::default();
         if let Some(values) = values {
             let value_path = context.value_path.child("additionalProperties");
-            let compiled = self.compile(values, context.below(&value_path, element, values));
+            let compiled = self.compile(values, context.child(&value_path, element, values));
             node.values = compiled.map(Box::new);
         }
         let properties = context.value_path.child("properties");
@@ -177,20 +177,21 @@ impl Compiler {
             let declaration = context.declaration.and_then(|d| d.field(name));
             let value_path = properties.key(name);
             if let Some(compiled) =
-                self.compile(property, context.below(&value_path, declaration, property))
+                self.compile(property, context.child(&value_path, declaration, property))
             {
                 node.properties.insert(name.clone(), compiled);
             }
         }
         if let Some(items) = schema.get("items").filter(|v| v.is_object()) {
             let value_path = context.value_path.child("items");
-            let mut item_context = context.below(&value_path, element, items);
+            let mut item_context = context.child(&value_path, element, items);
             if text(schema, &["x-kubernetes-list-type"]) == "map" {
                 let keys = kontiki_api::object::list(schema, &["x-kubernetes-list-map-keys"]);
                 let keys = keys.iter().filter_map(Value::as_str);
                 node.list_map_keys = keys.map(str::to_owned).collect();
             } else {
-                item_context.uncorrelated = context.uncorrelated.or(Some(context.value_path));
+                item_context.uncorrelatable_ancestor =
+                    context.uncorrelatable_ancestor.or(Some(context.value_path));
             }
             node.items = self.compile(items, item_context).map(Box::new);
         }
@@ -206,7 +207,8 @@ impl Compiler {
         context: SchemaContext<'_>,
     ) {
         let environment_with = |old: Declaration| {
-            (Environment::new().with("self", declaration.clone())).with("oldSelf", old)
+            (Environment::new().with_variable("self", declaration.clone()))
+                .with_variable("oldSelf", old)
         };
         let environment = environment_with(declaration.clone());
         let optional = environment_with(declaration.optional());
@@ -228,20 +230,20 @@ impl Compiler {
             let program = match self.compile_program(environment, source, &Type::Bool) {
                 Ok(program) => program,
                 Err(why) => {
-                    self.report(invalid(&at, rule, why));
+                    self.report(invalid_rule_error(&at, rule, why));
                     continue;
                 }
             };
-            let cost = program.cost_max().saturating_mul(cardinality);
+            let cost = program.estimated_cost_max().saturating_mul(cardinality);
             self.observe_cost("estimated rule cost", cost, &at);
             let message_expression = self.compile_message(environment, rule, &value_path);
-            if !program.reads("oldSelf") {
+            if !program.reads_variable("oldSelf") {
                 if let Some(value) = optional_old_self {
                     let at = value_path.child("optionalOldSelf").path();
                     let message = "may not be set if oldSelf is not used in rule";
                     self.report(Error::invalid(&at, value, message));
                 }
-            } else if let Some(uncorrelated) = context.uncorrelated {
+            } else if let Some(uncorrelated) = context.uncorrelatable_ancestor {
                 let within = uncorrelated.path();
                 let message = format!(
                     "oldSelf cannot be used on the uncorrelatable portion of the schema within {within}"
@@ -254,7 +256,7 @@ impl Compiler {
                 message: text(rule, &["message"]).trim().to_owned(),
                 message_expression,
                 reason: text(rule, &["reason"]).to_owned(),
-                field: relative_field(schema, text(rule, &["fieldPath"])),
+                field_path: relative_field(schema, text(rule, &["fieldPath"])),
                 optional_old_self: optional_old_self == Some(true),
             });
         }
@@ -287,7 +289,7 @@ impl Compiler {
         let at = value_path.child("messageExpression").path();
         match self.compile_program(environment, source, &Type::String) {
             Ok(program) => {
-                let cost = program.cost_max();
+                let cost = program.estimated_cost_max();
                 self.observe_cost("estimated messageExpression cost", cost, &at);
                 Some(program)
             }
@@ -296,7 +298,7 @@ impl Compiler {
                     Some(rest) => format!("messageExpression{rest}"),
                     None => format!("messageExpression {why}"),
                 };
-                self.report(invalid(&at, rule, why));
+                self.report(invalid_rule_error(&at, rule, why));
                 None
             }
         }
@@ -309,9 +311,11 @@ impl Compiler {
         }
         self.cost = self.cost.saturating_add(cost);
         if cost >= SCHEMA_COST_MAX / 100 {
-            let index = self.expensive.partition_point(|(c, _)| *c >= cost);
-            self.expensive.insert(index, (cost, at.clone()));
-            self.expensive.truncate(EXPENSIVE_RULES_MAX);
+            let index = self
+                .most_expensive_rules
+                .partition_point(|(c, _)| *c >= cost);
+            self.most_expensive_rules.insert(index, (cost, at.clone()));
+            self.most_expensive_rules.truncate(EXPENSIVE_RULES_MAX);
         }
     }
 }
@@ -322,7 +326,7 @@ fn limit(schema: &Value, key: &str) -> Option<u64> {
 }
 
 /// An error that shows the whole rule, as upstream prints it.
-fn invalid(at: &Path, rule: &Value, detail: String) -> Error {
+fn invalid_rule_error(at: &Path, rule: &Value, detail: String) -> Error {
     let string = |key: &str| quoted(text(rule, &[key]));
     let reason = match text(rule, &["reason"]) {
         "" => "null".to_owned(),

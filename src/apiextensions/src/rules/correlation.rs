@@ -33,22 +33,22 @@ impl<'a> NewAndOldValue<'a> {
 /// The old/new pair of a value, or else the pair of its nearest ancestor that has one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Correlation<'a, 'c> {
-    pub(super) own: Option<&'c NewAndOldValue<'a>>,
-    pub(super) ancestor: Option<&'c NewAndOldValue<'a>>,
+    pub(super) pair: Option<&'c NewAndOldValue<'a>>,
+    pub(super) ancestor_pair: Option<&'c NewAndOldValue<'a>>,
 }
 
 impl<'a, 'c> Correlation<'a, 'c> {
     /// The correlation of a direct child value.
-    pub(super) fn below(&self, own: Option<&'c NewAndOldValue<'a>>) -> Correlation<'a, 'c> {
+    pub(super) fn child(&self, own: Option<&'c NewAndOldValue<'a>>) -> Correlation<'a, 'c> {
         Correlation {
-            own,
-            ancestor: self.own.or(self.ancestor),
+            pair: own,
+            ancestor_pair: self.pair.or(self.ancestor_pair),
         }
     }
 
     /// Whether the update left the value unchanged.
     pub(super) fn is_unchanged(&self) -> bool {
-        (self.own.or(self.ancestor)).is_some_and(NewAndOldValue::is_unchanged)
+        (self.pair.or(self.ancestor_pair)).is_some_and(NewAndOldValue::is_unchanged)
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) fn evaluate_defaults(root: &SchemaRules, schema: &Value, at: &Path) -
 
 struct Evaluation {
     errors: Vec<Error>,
-    bytes: usize,
+    error_bytes: usize,
     budget: u64,
 }
 
@@ -52,7 +52,7 @@ impl Evaluation {
     fn new() -> Evaluation {
         Evaluation {
             errors: Vec::new(),
-            bytes: 0,
+            error_bytes: 0,
             budget: OBJECT_COST_MAX,
         }
     }
@@ -66,8 +66,8 @@ impl Evaluation {
     ) -> Result<(), Stopped> {
         let pair = old.map(|old| NewAndOldValue::new(new, old));
         let correlation = Correlation {
-            own: pair.as_ref(),
-            ancestor: None,
+            pair: pair.as_ref(),
+            ancestor_pair: None,
         };
         self.visit(node, new, correlation, value_path)
     }
@@ -97,8 +97,8 @@ impl Evaluation {
     }
 
     fn report(&mut self, error: Error) {
-        if self.bytes < ERROR_BYTES_MAX {
-            self.bytes += error.field.len() + error.detail.len();
+        if self.error_bytes < ERROR_BYTES_MAX {
+            self.error_bytes += error.field.len() + error.detail.len();
             self.errors.push(error);
         }
     }
@@ -119,9 +119,9 @@ impl Evaluation {
             return Ok(());
         }
         for rule in &node.rules {
-            self.check(node, rule, value, correlation, value_path)?;
+            self.evaluate_rule(node, rule, value, correlation, value_path)?;
         }
-        let old = correlation.own.map(NewAndOldValue::old);
+        let old = correlation.pair.map(NewAndOldValue::old);
         match value {
             Value::Object(entries) => {
                 let has_rules = !node.properties.is_empty() || node.values.is_some();
@@ -133,7 +133,7 @@ impl Evaluation {
                     };
                     let old = old.and_then(|old| old.get(key));
                     let pair = old.map(|old| NewAndOldValue::new(value, old));
-                    self.visit(child, value, correlation.below(pair.as_ref()), &value_path)?;
+                    self.visit(child, value, correlation.child(pair.as_ref()), &value_path)?;
                 }
             }
             Value::Array(items) => {
@@ -144,7 +144,7 @@ impl Evaluation {
                 for (index, item) in items.iter().enumerate() {
                     let old = old_items.get(&map_keys_of(item, &node.list_map_keys));
                     let pair = old.map(|old| NewAndOldValue::new(item, old));
-                    let correlation = correlation.below(pair.as_ref());
+                    let correlation = correlation.child(pair.as_ref());
                     self.visit(child, item, correlation, &value_path.index(index))?;
                 }
             }
@@ -153,7 +153,7 @@ impl Evaluation {
         Ok(())
     }
 
-    fn check(
+    fn evaluate_rule(
         &mut self,
         node: &SchemaRules,
         rule: &Rule,
@@ -162,10 +162,10 @@ impl Evaluation {
         value_path: &ValuePath<'_>,
     ) -> Result<(), Stopped> {
         let old = correlation
-            .own
+            .pair
             .map(NewAndOldValue::old)
             .filter(|v| !v.is_null());
-        let is_transition = rule.program.reads("oldSelf");
+        let is_transition = rule.program.reads_variable("oldSelf");
         if is_transition && old.is_none() && !rule.optional_old_self {
             return Ok(());
         }
@@ -186,7 +186,7 @@ impl Evaluation {
             _ => None,
         };
         let invalid =
-            |detail: String| Error::invalid(&value_path.path(), node.kind.as_str(), detail);
+            |detail: String| Error::invalid(&value_path.path(), node.json_type.as_str(), detail);
         let outcome = rule.program.evaluate(&resolve, EVALUATION_COST_MAX);
         if outcome.cost > self.budget {
             return self.stop(invalid(OUT_OF_BUDGET.to_owned()));
@@ -236,7 +236,7 @@ impl Evaluation {
                 rule.message.clone()
             }
         });
-        self.report(failure(rule, node, new, value_path, detail));
+        self.report(rule_violation_error(rule, node, new, value_path, detail));
         Ok(())
     }
 }
@@ -249,7 +249,7 @@ fn usable_message(text: &str) -> Option<String> {
 }
 
 /// The error for a rule that evaluated to false.
-fn failure(
+fn rule_violation_error(
     rule: &Rule,
     node: &SchemaRules,
     value: &Value,
@@ -257,10 +257,10 @@ fn failure(
     detail: String,
 ) -> Error {
     let mut path = value_path.path();
-    if !rule.field.is_empty() {
-        path = path.child(&rule.field);
+    if !rule.field_path.is_empty() {
+        path = path.child(&rule.field_path);
     }
-    let value = Some(value).filter(|_| !matches!(node.kind.as_str(), "object" | "array"));
+    let value = Some(value).filter(|_| !matches!(node.json_type.as_str(), "object" | "array"));
     match rule.reason.as_str() {
         "FieldValueForbidden" => Error::forbidden(&path, detail),
         "FieldValueRequired" => Error::required(&path, detail),

@@ -20,7 +20,7 @@ fn errors(schema: &Value, new: &Value, old: Option<&Value>) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()
 }
 
-fn refusals(property: &Value) -> Vec<String> {
+fn compile_errors(property: &Value) -> Vec<String> {
     let schema = json!({"type": "object", "properties": {"a": property}});
     let (_, errors) = Rules::compile(&schema, &Path::new("schema"));
     errors.iter().map(ToString::to_string).collect()
@@ -77,7 +77,7 @@ fn transition_rules_compare_with_the_old_value() {
 }
 
 #[test]
-fn invalid_values_may_stay_as_they_are() {
+fn unchanged_invalid_values_are_tolerated() {
     let schema = json!({"type": "object", "properties": {
         "a": {"type": "integer", "x-kubernetes-validations": [{"rule": "self > 5", "message": "too small"}]},
         "b": {"type": "integer"},
@@ -110,8 +110,9 @@ fn rules_stop_when_the_budget_of_the_object_is_spent() {
 
 #[test]
 fn wrong_rules_are_refused() {
-    let of =
-        |rule: Value| refusals(&json!({"type": "integer", "x-kubernetes-validations": [rule]}));
+    let errors_of = |rule: Value| {
+        compile_errors(&json!({"type": "integer", "x-kubernetes-validations": [rule]}))
+    };
     let at = "schema.properties[a].x-kubernetes-validations[0]";
     let shown = |rule: &str| {
         format!(
@@ -119,13 +120,13 @@ fn wrong_rules_are_refused() {
         )
     };
     assert_eq!(
-        of(json!({"rule": "self + 1"})),
+        errors_of(json!({"rule": "self + 1"})),
         [format!(
             "{at}.rule: Invalid value: {}: cel expression must evaluate to a bool",
             shown("self + 1")
         )]
     );
-    let compiled = of(json!({"rule": "self >"}));
+    let compiled = errors_of(json!({"rule": "self >"}));
     let start = format!(
         "{at}.rule: Invalid value: {}: compilation failed: ERROR: <input>:1:7: Syntax error",
         shown("self \\u003e")
@@ -135,16 +136,16 @@ fn wrong_rules_are_refused() {
         "{compiled:?}"
     );
     assert!(
-        of(json!({"rule": "self > 1", "messageExpression": "1"}))[0]
+        errors_of(json!({"rule": "self > 1", "messageExpression": "1"}))[0]
             .ends_with("messageExpression must evaluate to a string")
     );
     assert_eq!(
-        of(json!({"rule": "self > 1", "optionalOldSelf": true})),
+        errors_of(json!({"rule": "self > 1", "optionalOldSelf": true})),
         [format!(
             "{at}.optionalOldSelf: Invalid value: true: may not be set if oldSelf is not used in rule"
         )]
     );
-    let list = refusals(
+    let list = compile_errors(
         &json!({"type": "array", "maxItems": 2, "items": {"type": "integer", "x-kubernetes-validations": [{"rule": "self == oldSelf"}]}}),
     );
     assert_eq!(
@@ -157,7 +158,7 @@ fn wrong_rules_are_refused() {
 
 #[test]
 fn costly_rules_are_refused() {
-    let found = refusals(
+    let found = compile_errors(
         &json!({"type": "array", "items": {"type": "string", "x-kubernetes-validations": [{"rule": "self.matches(self)"}]}}),
     );
     let hint = "(try simplifying the rule, or adding maxItems, maxProperties, and maxLength where arrays, maps, and strings are declared)";

@@ -26,7 +26,7 @@ impl<'a> ValuePath<'a> {
         }
     }
 
-    fn below(&'a self, step: Step<'a>) -> ValuePath<'a> {
+    fn with_step(&'a self, step: Step<'a>) -> ValuePath<'a> {
         ValuePath {
             parent: Some(self),
             step,
@@ -34,15 +34,15 @@ impl<'a> ValuePath<'a> {
     }
 
     pub(super) fn child(&'a self, name: &'a str) -> ValuePath<'a> {
-        self.below(Step::Child(name))
+        self.with_step(Step::Child(name))
     }
 
     pub(super) fn key(&'a self, key: &'a str) -> ValuePath<'a> {
-        self.below(Step::Key(key))
+        self.with_step(Step::Key(key))
     }
 
     pub(super) fn index(&'a self, index: usize) -> ValuePath<'a> {
-        self.below(Step::Index(index))
+        self.with_step(Step::Index(index))
     }
 
     pub(super) fn path(&self) -> Path {

@@ -4,9 +4,9 @@
 use serde_json::Value;
 
 use super::constraints::Constraints;
-use super::findings::{Findings, ValuePath};
 use super::node::StructuralNode;
 use super::validate::validate;
+use super::validation_result::{ValidationResult, ValuePath};
 
 /// Validates a value against one alternative. With `is_verdict_only`, only validity is determined and no errors are recorded. The old value
 /// is not passed, because upstream does not ratchet errors inside alternatives.
@@ -15,20 +15,24 @@ fn try_alternative(
     value: &Value,
     value_path: &ValuePath<'_>,
     is_verdict_only: bool,
-) -> Findings {
-    let mut out = Findings::new(is_verdict_only);
+) -> ValidationResult {
+    let mut out = ValidationResult::new(is_verdict_only);
     validate(node, value, None, value_path, &mut out);
     out
 }
 
 /// The alternative with the most successful checks, whose errors are shown.
-fn best(nodes: &[StructuralNode], value: &Value, value_path: &ValuePath<'_>) -> Findings {
+fn best_alternative(
+    nodes: &[StructuralNode],
+    value: &Value,
+    value_path: &ValuePath<'_>,
+) -> ValidationResult {
     let mut results = nodes
         .iter()
         .map(|n| try_alternative(n, value, value_path, false));
     let first = results.next().unwrap_or_default();
     results.fold(first, |best, next| {
-        if next.matches > best.matches {
+        if next.match_count > best.match_count {
             next
         } else {
             best
@@ -41,7 +45,7 @@ pub(super) fn check(
     constraints: &Constraints,
     value: &Value,
     value_path: &ValuePath<'_>,
-    out: &mut Findings,
+    out: &mut ValidationResult,
 ) {
     if !constraints.any_of.is_empty() {
         let mut results = constraints
@@ -49,13 +53,13 @@ pub(super) fn check(
             .iter()
             .map(|n| try_alternative(n, value, value_path, true));
         match results.find(|f| !f.is_invalid) {
-            Some(valid) => out.matches += valid.matches,
+            Some(valid) => out.match_count += valid.match_count,
             None => {
-                out.fail_object(value_path, |path| {
+                out.add_root_error(value_path, |path| {
                     format!("{path:?} must validate at least one schema (anyOf)")
                 });
                 if !out.is_verdict_only {
-                    out.merge(best(&constraints.any_of, value, value_path));
+                    out.merge(best_alternative(&constraints.any_of, value, value_path));
                 }
             }
         }
@@ -65,22 +69,22 @@ pub(super) fn check(
             .one_of
             .iter()
             .map(|n| try_alternative(n, value, value_path, true));
-        let valid = results.filter(|f| !f.is_invalid).map(|f| f.matches);
+        let valid = results.filter(|f| !f.is_invalid).map(|f| f.match_count);
         let (count, matches) = valid.fold((0, 0), |(count, _), matches| (count + 1, matches));
         match count {
-            1 => out.matches += matches,
+            1 => out.match_count += matches,
             0 => {
-                out.fail_object(value_path, |path| {
+                out.add_root_error(value_path, |path| {
                     format!(
                         "{path:?} must validate one and only one schema (oneOf). Found none valid"
                     )
                 });
                 if !out.is_verdict_only {
-                    out.merge(best(&constraints.one_of, value, value_path));
+                    out.merge(best_alternative(&constraints.one_of, value, value_path));
                 }
             }
             count => {
-                out.fail_object(value_path, |path| {
+                out.add_root_error(value_path, |path| {
                     format!("{path:?} must validate one and only one schema (oneOf). Found {count} valid alternatives")
                 });
             }
@@ -95,7 +99,7 @@ pub(super) fn check(
         }
         if count < constraints.all_of.len() {
             let suffix = if count == 0 { ". None validated" } else { "" };
-            out.fail_object(value_path, |path| {
+            out.add_root_error(value_path, |path| {
                 format!("{path:?} must validate all the schemas (allOf){suffix}")
             });
         }
@@ -103,7 +107,7 @@ pub(super) fn check(
     if let Some(not) = &constraints.not
         && !try_alternative(not, value, value_path, true).is_invalid
     {
-        out.fail_object(value_path, |path| {
+        out.add_root_error(value_path, |path| {
             format!("{path:?} must not validate the schema (not)")
         });
     }

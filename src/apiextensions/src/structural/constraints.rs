@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::formats::Format;
-use super::node::{StructuralNode, texts};
+use super::node::{StructuralNode, string_list};
 use super::pattern::Pattern;
 
 /// The constraints of a value.
@@ -14,9 +14,9 @@ pub(super) struct Constraints {
     /// the type.
     pub(super) format: Option<(Box<str>, Format)>,
     pub(super) maximum: Option<f64>,
-    pub(super) excludes_maximum: bool,
+    pub(super) exclusive_maximum: bool,
     pub(super) minimum: Option<f64>,
-    pub(super) excludes_minimum: bool,
+    pub(super) exclusive_minimum: bool,
     pub(super) multiple_of: Option<f64>,
     pub(super) length_max: Option<u64>,
     pub(super) length_min: Option<u64>,
@@ -27,7 +27,7 @@ pub(super) struct Constraints {
     pub(super) properties_min: Option<u64>,
     pub(super) required: Box<[Box<str>]>,
     /// The values of `enum`.
-    pub(super) values: Box<[Value]>,
+    pub(super) enum_values: Box<[Value]>,
     pub(super) all_of: Box<[StructuralNode]>,
     pub(super) any_of: Box<[StructuralNode]>,
     pub(super) one_of: Box<[StructuralNode]>,
@@ -47,9 +47,9 @@ impl Constraints {
         };
         match key {
             "maximum" => self.maximum = value.as_f64(),
-            "exclusiveMaximum" => self.excludes_maximum = *value == Value::Bool(true),
+            "exclusiveMaximum" => self.exclusive_maximum = *value == Value::Bool(true),
             "minimum" => self.minimum = value.as_f64(),
-            "exclusiveMinimum" => self.excludes_minimum = *value == Value::Bool(true),
+            "exclusiveMinimum" => self.exclusive_minimum = *value == Value::Bool(true),
             "multipleOf" => self.multiple_of = value.as_f64().filter(|n| *n > 0.0),
             "maxLength" => self.length_max = count,
             "minLength" => self.length_min = count,
@@ -61,8 +61,8 @@ impl Constraints {
             "minItems" => self.items_min = count,
             "maxProperties" => self.properties_max = count,
             "minProperties" => self.properties_min = count,
-            "required" => self.required = texts(value),
-            "enum" => self.values = value.as_array().into_iter().flatten().cloned().collect(),
+            "required" => self.required = string_list(value),
+            "enum" => self.enum_values = value.as_array().into_iter().flatten().cloned().collect(),
             "allOf" => self.all_of = nodes(),
             "anyOf" => self.any_of = nodes(),
             "oneOf" => self.one_of = nodes(),

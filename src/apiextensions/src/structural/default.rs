@@ -14,8 +14,8 @@ const ADDED_BYTES_MAX: usize = 32 << 20;
 /// Returns the added memory, in bytes.
 pub(super) fn default(node: &StructuralNode, value: &mut Value) -> usize {
     let mut defaults = Defaults::new(None);
-    defaults.below(node, value);
-    ADDED_BYTES_MAX - defaults.left
+    defaults.default_children(node, value);
+    ADDED_BYTES_MAX - defaults.remaining_bytes
 }
 
 /// Like [`default()`], but returns large defaults as pre-encoded JSON instead of adding them. The
@@ -25,45 +25,47 @@ pub(super) fn default_for_encoding<'a>(
     value: &mut Value,
 ) -> (usize, Vec<EncodedDefault<'a>>) {
     let mut defaults = Defaults::new(Some(Vec::new()));
-    defaults.below(node, value);
+    defaults.default_children(node, value);
     let encoded = defaults.encoded.unwrap_or_default();
-    (ADDED_BYTES_MAX - defaults.left, encoded)
+    (ADDED_BYTES_MAX - defaults.remaining_bytes, encoded)
 }
 
 /// The state of defaulting one object.
 struct Defaults<'a> {
     /// The remaining memory limit, in bytes.
-    left: usize,
+    remaining_bytes: usize,
     /// The large defaults that are returned as JSON; `None` if all defaults are added to the
     /// object.
     encoded: Option<Vec<EncodedDefault<'a>>>,
     /// The property names that lead to the current value.
     path: Vec<&'a str>,
     /// The number of enclosing lists and maps. Inside them, `path` does not identify the value.
-    lists: usize,
+    collection_depth: usize,
 }
 
 impl<'a> Defaults<'a> {
     fn new(encoded: Option<Vec<EncodedDefault<'a>>>) -> Defaults<'a> {
         Defaults {
-            left: ADDED_BYTES_MAX,
+            remaining_bytes: ADDED_BYTES_MAX,
             encoded,
             path: Vec::new(),
-            lists: 0,
+            collection_depth: 0,
         }
     }
 
-    fn below(&mut self, node: &'a StructuralNode, value: &mut Value) {
+    fn default_children(&mut self, node: &'a StructuralNode, value: &mut Value) {
         if !node.has_defaults {
             return;
         }
         match value {
-            Value::Object(map) => self.object(node, map),
+            Value::Object(map) => self.default_fields(node, map),
             Value::Array(items) => {
                 if let Some(item) = node.items.as_deref().filter(|n| n.has_defaults) {
-                    self.lists += 1;
-                    items.iter_mut().for_each(|v| self.existing_value(item, v));
-                    self.lists -= 1;
+                    self.collection_depth += 1;
+                    items
+                        .iter_mut()
+                        .for_each(|v| self.default_existing_value(item, v));
+                    self.collection_depth -= 1;
                 }
             }
             _ => {}
@@ -71,25 +73,25 @@ impl<'a> Defaults<'a> {
     }
 
     /// Defaults an existing value: null is replaced by the default unless it is nullable.
-    fn existing_value(&mut self, node: &'a StructuralNode, value: &mut Value) {
+    fn default_existing_value(&mut self, node: &'a StructuralNode, value: &mut Value) {
         if value.is_null()
             && !node.nullable
-            && let Some(default) = self.copy(node)
+            && let Some(default) = self.clone_default(node)
         {
             *value = default;
         }
-        self.below(node, value);
+        self.default_children(node, value);
     }
 
-    fn object(&mut self, node: &'a StructuralNode, map: &mut Map<String, Value>) {
+    fn default_fields(&mut self, node: &'a StructuralNode, map: &mut Map<String, Value>) {
         for (name, property) in node.properties.iter().filter(|(_, p)| p.has_defaults) {
             self.path.push(name);
             match map.get_mut(&**name) {
-                Some(value) => self.existing_value(property, value),
+                Some(value) => self.default_existing_value(property, value),
                 None if self.defers_default(node, property) => {}
                 None => {
-                    if let Some(mut default) = self.copy(property) {
-                        self.below(property, &mut default);
+                    if let Some(mut default) = self.clone_default(property) {
+                        self.default_children(property, &mut default);
                         map.insert(name.to_string(), default);
                     }
                 }
@@ -99,18 +101,18 @@ impl<'a> Defaults<'a> {
         if let AdditionalProperties::Schema(additional) = &node.additional
             && additional.has_defaults
         {
-            self.lists += 1;
+            self.collection_depth += 1;
             let others = map.iter_mut();
             let others = others.filter(|(name, _)| node.property(name).is_none());
-            others.for_each(|(_, v)| self.existing_value(additional, v));
-            self.lists -= 1;
+            others.for_each(|(_, v)| self.default_existing_value(additional, v));
+            self.collection_depth -= 1;
         }
     }
 
     /// The default of a schema, if there is one and it does not exceed the limit.
-    fn copy(&mut self, node: &StructuralNode) -> Option<Value> {
+    fn clone_default(&mut self, node: &StructuralNode) -> Option<Value> {
         let default = node.default.as_ref()?;
-        self.left = self.left.checked_sub(default.bytes)?;
+        self.remaining_bytes = self.remaining_bytes.checked_sub(default.bytes)?;
         Some(default.value.clone())
     }
 
@@ -126,15 +128,15 @@ impl<'a> Defaults<'a> {
         let Some(deferred) = self.encoded.as_mut() else {
             return false;
         };
-        if self.lists > 0 || is_metadata {
+        if self.collection_depth > 0 || is_metadata {
             return false;
         }
         let Some(encoded) = property.encoded_default() else {
             return false;
         };
         // Beyond the limit, fields stay missing.
-        if let Some(left) = self.left.checked_sub(encoded.bytes) {
-            self.left = left;
+        if let Some(left) = self.remaining_bytes.checked_sub(encoded.bytes) {
+            self.remaining_bytes = left;
             deferred.push(EncodedDefault {
                 path: self.path.clone(),
                 json: &encoded.json,

@@ -60,7 +60,7 @@ fn text_format(name: &str) -> Option<fn(&str) -> bool> {
         "isbn10" => is_isbn10,
         "isbn13" => is_isbn13,
         "creditcard" => is_credit_card,
-        "ssn" => |s| s.len() == 11 && is_shaped(s, "ddd-dd-dddd"),
+        "ssn" => |s| s.len() == 11 && matches_shape(s, "ddd-dd-dddd"),
         "hexcolor" => |s| {
             let digits = s.strip_prefix('#').unwrap_or(s);
             matches!(digits.len(), 3 | 6) && is_hex(digits)
@@ -86,7 +86,7 @@ fn is_digits(text: &str) -> bool {
 }
 
 /// Whether the text has this shape: `d` is a digit, `-` a dash or a space.
-fn is_shaped(text: &str, shape: &str) -> bool {
+fn matches_shape(text: &str, shape: &str) -> bool {
     let matches = |(b, shape): (u8, u8)| match shape {
         b'd' => b.is_ascii_digit(),
         b'-' => matches!(b, b'-' | b' '),

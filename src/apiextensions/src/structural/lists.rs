@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use super::node::{AdditionalProperties, StructuralNode};
 
 /// Up to this number of items, pairwise comparison is faster than a hash map.
-const COMPARED_MAX: usize = 16;
+const PAIRWISE_ITEMS_MAX: usize = 16;
 
 /// A step from a value to one below it.
 #[derive(Clone, Copy)]
@@ -24,7 +24,7 @@ enum Step<'a> {
 /// The errors of the lists of an object.
 pub(super) fn validate(root: &StructuralNode, object: &Value) -> Vec<Error> {
     let mut errors = Vec::new();
-    below(root, object, &mut Vec::new(), &mut errors);
+    validate_value(root, object, &mut Vec::new(), &mut errors);
     errors
 }
 
@@ -37,7 +37,7 @@ fn path(steps: &[Step<'_>]) -> Path {
     steps.iter().fold(Path::root(), next)
 }
 
-fn below<'a>(
+fn validate_value<'a>(
     node: &StructuralNode,
     value: &'a Value,
     steps: &mut Vec<Step<'a>>,
@@ -55,20 +55,20 @@ fn below<'a>(
                     _ => continue,
                 };
                 steps.push(step);
-                below(node, value, steps, errors);
+                validate_value(node, value, steps, errors);
                 steps.pop();
             }
         }
         Value::Array(items) => {
             match node.list_type {
-                ListType::Set => set(items, steps, errors),
-                ListType::Map => map(&node.list_map_keys, items, steps, errors),
+                ListType::Set => validate_set(items, steps, errors),
+                ListType::Map => validate_map_list(&node.list_map_keys, items, steps, errors),
                 _ => {}
             }
             if let Some(item) = node.items.as_deref().filter(|n| n.has_unique_lists) {
                 for (i, value) in items.iter().enumerate() {
                     steps.push(Step::Index(i));
-                    below(item, value, steps, errors);
+                    validate_value(item, value, steps, errors);
                     steps.pop();
                 }
             }
@@ -78,9 +78,12 @@ fn below<'a>(
 }
 
 /// The indices of items whose keys occur for the second time.
-fn repeated<'a, K: Hash + Eq>(items: &'a [Value], key: impl Fn(&'a Value) -> K) -> Vec<usize> {
+fn duplicate_indices<'a, K: Hash + Eq>(
+    items: &'a [Value],
+    key: impl Fn(&'a Value) -> K,
+) -> Vec<usize> {
     let mut repeated = Vec::new();
-    if items.len() <= COMPARED_MAX {
+    if items.len() <= PAIRWISE_ITEMS_MAX {
         for (i, item) in items.iter().enumerate() {
             let before = items[..i].iter().filter(|other| key(other) == key(item));
             if before.count() == 1 {
@@ -100,13 +103,18 @@ fn repeated<'a, K: Hash + Eq>(items: &'a [Value], key: impl Fn(&'a Value) -> K) 
     repeated
 }
 
-fn set(items: &[Value], steps: &[Step<'_>], errors: &mut Vec<Error>) {
-    for i in repeated(items, |item| item) {
+fn validate_set(items: &[Value], steps: &[Step<'_>], errors: &mut Vec<Error>) {
+    for i in duplicate_indices(items, |item| item) {
         errors.push(Error::duplicate(&path(steps).index(i), items[i].clone()));
     }
 }
 
-fn map(keys: &[Box<str>], items: &[Value], steps: &[Step<'_>], errors: &mut Vec<Error>) {
+fn validate_map_list(
+    keys: &[Box<str>],
+    items: &[Value],
+    steps: &[Step<'_>],
+    errors: &mut Vec<Error>,
+) {
     let is_item = |v: &Value| v.is_object() || v.is_null();
     if let Some(i) = items.iter().position(|v| !is_item(v)) {
         let detail = "must be an object for an array of list-type map";
@@ -115,8 +123,8 @@ fn map(keys: &[Box<str>], items: &[Value], steps: &[Step<'_>], errors: &mut Vec<
         return;
     }
     let repeated = match keys {
-        [key] => repeated(items, |item| item.get(&**key)),
-        keys => repeated(items, |item| -> Vec<Option<&Value>> {
+        [key] => duplicate_indices(items, |item| item.get(&**key)),
+        keys => duplicate_indices(items, |item| -> Vec<Option<&Value>> {
             keys.iter().map(|key| item.get(&**key)).collect()
         }),
     };

@@ -29,11 +29,11 @@ pub(super) fn is_meta_field(name: &str) -> bool {
 /// # Errors
 /// A field has the wrong type.
 pub(super) fn coerce(metadata: &mut Value) -> Result<Vec<String>, DecodeError> {
-    check(OBJECT_META.schema(), metadata, Strictness::Warn).map(|checked| checked.unknown)
+    check(OBJECT_META.schema(), metadata, Strictness::Warn).map(|checked| checked.unknown_fields)
 }
 
 /// [`coerce`] for objects that were stored before: fields of the wrong type are removed.
-pub(super) fn repair(metadata: &mut Value) -> Vec<String> {
+pub(super) fn coerce_dropping_malformed(metadata: &mut Value) -> Vec<String> {
     let Value::Object(map) = metadata else {
         *metadata = Value::Object(Map::new());
         return Vec::new();

@@ -111,7 +111,7 @@ impl StructuralNode {
                 "x-kubernetes-validations" => {
                     node.has_rules = v.as_array().is_some_and(|rules| !rules.is_empty());
                 }
-                "x-kubernetes-list-map-keys" => node.list_map_keys = texts(v),
+                "x-kubernetes-list-map-keys" => node.list_map_keys = string_list(v),
                 "x-kubernetes-list-type" => {
                     node.list_type = match v.as_str() {
                         Some("set") => ListType::Set,
@@ -140,7 +140,7 @@ impl StructuralNode {
                 "default" if !v.is_null() => {
                     node.default = Some(Box::new(DefaultValue {
                         value: v.clone(),
-                        bytes: bytes(v),
+                        bytes: approximate_bytes(v),
                         encoded: OnceLock::new(),
                     }));
                 }
@@ -152,12 +152,12 @@ impl StructuralNode {
         if is_constrained || constraints.format.is_some() {
             node.constraints = Some(Box::new(constraints));
         }
-        node.summarize();
+        node.set_subtree_flags();
         node
     }
 
     /// Sets the `has_*` flags from the subschemas.
-    fn summarize(&mut self) {
+    fn set_subtree_flags(&mut self) {
         let any = |test: fn(&StructuralNode) -> bool| self.subschemas().any(test);
         let has_defaults = self.default.is_some() || any(|n| n.has_defaults);
         let has_embedded = self.embedded_resource || any(|n| n.has_embedded);
@@ -195,20 +195,23 @@ impl StructuralNode {
 }
 
 /// The strings in a JSON list.
-pub(super) fn texts(list: &Value) -> Box<[Box<str>]> {
+pub(super) fn string_list(list: &Value) -> Box<[Box<str>]> {
     let items = list.as_array().into_iter().flatten();
     items.filter_map(Value::as_str).map(Into::into).collect()
 }
 
 /// The approximate size of a value in memory.
-fn bytes(value: &Value) -> usize {
+fn approximate_bytes(value: &Value) -> usize {
     /// The approximate size of an object or list, and of each of its entries.
     const VALUE_BYTES: usize = 64;
     VALUE_BYTES
         + match value {
             Value::String(s) => s.len(),
-            Value::Array(items) => items.iter().map(bytes).sum(),
-            Value::Object(map) => map.iter().map(|(k, v)| k.len() + bytes(v)).sum(),
+            Value::Array(items) => items.iter().map(approximate_bytes).sum(),
+            Value::Object(map) => map
+                .iter()
+                .map(|(k, v)| k.len() + approximate_bytes(v))
+                .sum(),
             _ => 0,
         }
 }

@@ -36,7 +36,7 @@ pub(super) fn canonicalize_all(value: &mut Value) {
 }
 
 /// Formats a number for a message, as Go's `%v` does.
-pub(super) fn printed(number: &Number) -> String {
+pub(super) fn format_number_as_go(number: &Number) -> String {
     match number.as_i64() {
         Some(integer) => integer.to_string(),
         None => format_float_as_go(number.as_f64().unwrap_or_default()),

@@ -3,12 +3,12 @@
 
 use serde_json::{Map, Value};
 
-use super::metadata::{coerce, is_meta_field, repair};
+use super::metadata::{coerce, coerce_dropping_malformed, is_meta_field};
 use super::node::{AdditionalProperties, StructuralNode};
 use super::numbers;
 
 /// The limit for reported fields; further ones are removed silently.
-const REPORTED_MAX: usize = kontiki_schema::check::UNKNOWN_MAX;
+const REPORTED_MAX: usize = kontiki_schema::check::UNKNOWN_FIELDS_MAX;
 
 /// How metadata of the wrong type is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,13 +41,15 @@ pub(super) fn prune(
     if let Some(metadata) = map.get_mut("metadata") {
         let unknown = match coerce(metadata) {
             Ok(unknown) => unknown,
-            Err(_) if malformed == MalformedMetadata::Removed => repair(metadata),
+            Err(_) if malformed == MalformedMetadata::Removed => {
+                coerce_dropping_malformed(metadata)
+            }
             Err(e) => return Err(e.to_string()),
         };
         removed.extend(unknown.into_iter().map(|path| format!("metadata.{path}")));
         removed.sort_unstable();
     }
-    pruning.object(root, map, None, root.preserve_unknown, true)?;
+    pruning.prune_object(root, map, None, root.preserve_unknown, true)?;
     for mut more in [pruning.removed, pruning.removed_metadata] {
         more.sort_unstable();
         removed.append(&mut more);
@@ -64,7 +66,7 @@ pub(super) fn prune_value(node: &StructuralNode, value: &mut Value) {
     };
     let (parent, step) = (None, Step::Field(""));
     // This cannot fail, because malformed metadata is removed.
-    let _ = pruning.value(node, value, &ValuePath { parent, step }, false);
+    let _ = pruning.prune_nested_value(node, value, &ValuePath { parent, step }, false);
 }
 
 /// The path to a value as a linked list on the stack, which is only formatted for removed fields and errors.
@@ -105,7 +107,7 @@ struct Pruning {
 
 impl Pruning {
     /// Prunes a value below the object. `preserves_unknown` is set for the items of lists that preserve unknown fields.
-    fn value(
+    fn prune_nested_value(
         &mut self,
         node: &StructuralNode,
         value: &mut Value,
@@ -115,7 +117,7 @@ impl Pruning {
         let preserves_unknown = preserves_unknown || node.preserve_unknown;
         match value {
             Value::Object(map) => {
-                self.object(node, map, Some(value_path), preserves_unknown, false)
+                self.prune_object(node, map, Some(value_path), preserves_unknown, false)
             }
             Value::Array(items) => {
                 for (i, item) in items.iter_mut().enumerate() {
@@ -123,9 +125,11 @@ impl Pruning {
                     let parent = Some(value_path);
                     let value_path = ValuePath { parent, step };
                     match node.items.as_deref() {
-                        Some(node) => self.value(node, item, &value_path, preserves_unknown)?,
+                        Some(node) => {
+                            self.prune_nested_value(node, item, &value_path, preserves_unknown)?
+                        }
                         None if preserves_unknown => numbers::canonicalize_all(item),
-                        None => self.unspecified(item, &value_path),
+                        None => self.prune_without_schema(item, &value_path),
                     }
                 }
                 Ok(())
@@ -138,7 +142,7 @@ impl Pruning {
         }
     }
 
-    fn object(
+    fn prune_object(
         &mut self,
         node: &StructuralNode,
         map: &mut Map<String, Value>,
@@ -159,7 +163,7 @@ impl Pruning {
                 return false;
             }
             if is_meta {
-                let kept = self.embedded(name, value, &value_path);
+                let kept = self.coerce_embedded_meta_field(name, value, &value_path);
                 return kept.unwrap_or_else(|e| {
                     result = Err(e);
                     true
@@ -167,9 +171,11 @@ impl Pruning {
             }
             match (field_schema, &node.additional) {
                 (Some(field_schema), _) => {
-                    result = self.value(field_schema, value, &value_path, false);
+                    result = self.prune_nested_value(field_schema, value, &value_path, false);
                 }
-                (None, AdditionalProperties::Allowed) => self.unspecified(value, &value_path),
+                (None, AdditionalProperties::Allowed) => {
+                    self.prune_without_schema(value, &value_path)
+                }
                 (None, _) if preserves_unknown => numbers::canonicalize_all(value),
                 (None, _) => {
                     self.report(&value_path);
@@ -188,7 +194,7 @@ impl Pruning {
     }
 
     /// Removes all fields of objects without a schema. Scalars and lists stay.
-    fn unspecified(&mut self, value: &mut Value, value_path: &ValuePath<'_>) {
+    fn prune_without_schema(&mut self, value: &mut Value, value_path: &ValuePath<'_>) {
         let parent = Some(value_path);
         match value {
             Value::Object(map) => {
@@ -201,7 +207,7 @@ impl Pruning {
             Value::Array(items) => {
                 for (i, item) in items.iter_mut().enumerate() {
                     let step = Step::Index(i);
-                    self.unspecified(item, &ValuePath { parent, step });
+                    self.prune_without_schema(item, &ValuePath { parent, step });
                 }
             }
             Value::Number(n) => numbers::canonicalize(n),
@@ -211,7 +217,7 @@ impl Pruning {
 
     /// Checks `apiVersion`, `kind` or `metadata` of an embedded resource, and returns whether the
     /// field is kept.
-    fn embedded(
+    fn coerce_embedded_meta_field(
         &mut self,
         name: &str,
         value: &mut Value,
@@ -219,7 +225,7 @@ impl Pruning {
     ) -> Result<bool, String> {
         let refuse = |value: &Value, why: &str| {
             let value = match value {
-                Value::Number(n) => numbers::printed(n),
+                Value::Number(n) => numbers::format_number_as_go(n),
                 other => other.to_string(),
             };
             Err(format!(
@@ -236,7 +242,9 @@ impl Pruning {
         }
         let unknown = match coerce(value) {
             Ok(unknown) => unknown,
-            Err(_) if self.malformed == MalformedMetadata::Removed => repair(value),
+            Err(_) if self.malformed == MalformedMetadata::Removed => {
+                coerce_dropping_malformed(value)
+            }
             Err(e) => return refuse(value, &e.to_string()),
         };
         let room = REPORTED_MAX.saturating_sub(self.removed_metadata.len());

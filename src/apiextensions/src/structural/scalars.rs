@@ -7,16 +7,16 @@ use kontiki_api::field::ErrorKind;
 use serde_json::{Number, Value};
 
 use super::constraints::Constraints;
-use super::findings::{Findings, ValuePath};
 use super::formats::Format;
 use super::node::JsonType;
-use super::numbers::{format_float_as_go, is_integer, printed};
+use super::numbers::{format_float_as_go, format_number_as_go, is_integer};
+use super::validation_result::{ValidationResult, ValuePath};
 
 /// Formats a value for a message.
 fn format_value(value: &Value) -> String {
     match value {
         Value::String(s) => format!("{s:?}"),
-        Value::Number(n) => printed(n),
+        Value::Number(n) => format_number_as_go(n),
         other => other.to_string(),
     }
 }
@@ -26,7 +26,7 @@ pub(super) fn check_enum(
     constraints: &Constraints,
     v: &Value,
     value_path: &ValuePath<'_>,
-    out: &mut Findings,
+    out: &mut ValidationResult,
 ) {
     let is_same = |allowed: &Value| match (allowed, v) {
         // Null never matches.
@@ -34,15 +34,15 @@ pub(super) fn check_enum(
         (Value::Number(a), Value::Number(b)) => a.as_f64() == b.as_f64(),
         (a, b) => a == b,
     };
-    if constraints.values.is_empty() || constraints.values.iter().any(is_same) {
+    if constraints.enum_values.is_empty() || constraints.enum_values.iter().any(is_same) {
         return;
     }
-    out.fail(ErrorKind::NotSupported, value_path, |_| {
+    out.add_error(ErrorKind::NotSupported, value_path, |_| {
         let text = |v: &Value| match v {
             Value::String(s) => format!("{s:?}"),
             other => format!("{:?}", other.to_string()),
         };
-        let supported: Vec<String> = constraints.values.iter().map(text).collect();
+        let supported: Vec<String> = constraints.enum_values.iter().map(text).collect();
         let detail = format!("supported values: {}", supported.join(", "));
         (Some(format_value(v)), detail)
     });
@@ -53,10 +53,10 @@ pub(super) fn check_text(
     constraints: &Constraints,
     input: &str,
     value_path: &ValuePath<'_>,
-    out: &mut Findings,
+    out: &mut ValidationResult,
 ) {
     let mut refuse = |requirement: &dyn Fn() -> String| {
-        out.fail(ErrorKind::Invalid, value_path, |path| {
+        out.add_error(ErrorKind::Invalid, value_path, |path| {
             let detail = format!("{path} in body should {}", requirement());
             (Some(format!("{input:?}")), detail)
         });
@@ -69,7 +69,7 @@ pub(super) fn check_text(
         .length_max
         .filter(|max| bytes > *max && chars() > *max)
     {
-        out.fail(ErrorKind::TooLong, value_path, |_| {
+        out.add_error(ErrorKind::TooLong, value_path, |_| {
             (None, format!("may not be more than {max} bytes"))
         });
     } else if let Some(min) = constraints.length_min.filter(|min| chars() < *min) {
@@ -83,9 +83,9 @@ pub(super) fn check_text(
         }
     }
     if let Some((name, Format::Text(is_valid))) = &constraints.format {
-        out.matches += 1;
+        out.match_count += 1;
         if !is_valid(input) {
-            out.fail(ErrorKind::TypeInvalid, value_path, |path| {
+            out.add_error(ErrorKind::TypeInvalid, value_path, |path| {
                 let detail = format!("{path} in body must be of type {name}: {input:?}");
                 (Some(format!("{input:?}")), detail)
             });
@@ -99,7 +99,7 @@ pub(super) fn check_number(
     constraints: Option<&Constraints>,
     n: &Number,
     value_path: &ValuePath<'_>,
-    out: &mut Findings,
+    out: &mut ValidationResult,
 ) {
     let format = constraints.and_then(|c| c.format.as_ref());
     let float = n.as_f64().unwrap_or_default();
@@ -109,7 +109,7 @@ pub(super) fn check_number(
         _ => ty != JsonType::Integer || n.is_i64(),
     };
     if !fits {
-        out.fail_object(value_path, |path| {
+        out.add_root_error(value_path, |path| {
             let format = match format {
                 Some((name, _)) => format!("with format {name}"),
                 None => "(default format)".to_owned(),
@@ -120,12 +120,12 @@ pub(super) fn check_number(
     }
     let Some(c) = constraints else { return };
     let mut refuse = |relation: &str, limit: f64| {
-        out.fail(ErrorKind::Invalid, value_path, |path| {
+        out.add_error(ErrorKind::Invalid, value_path, |path| {
             let detail = format!(
                 "{path} in body should be {relation} {}",
                 format_float_as_go(limit)
             );
-            (Some(printed(n)), detail)
+            (Some(format_number_as_go(n)), detail)
         });
     };
     if let Some(factor) = c.multiple_of {
@@ -141,13 +141,13 @@ pub(super) fn check_number(
     let limits = [
         (
             c.minimum,
-            c.excludes_minimum,
+            c.exclusive_minimum,
             "greater than",
             Ordering::Less,
         ),
         (
             c.maximum,
-            c.excludes_maximum,
+            c.exclusive_maximum,
             "less than",
             Ordering::Greater,
         ),

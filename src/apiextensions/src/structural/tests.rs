@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-fn object(properties: &Value) -> StructuralSchema {
+fn schema_with_spec(properties: &Value) -> StructuralSchema {
     let spec = json!({"type": "object", "properties": properties});
     StructuralSchema::parse(&json!({"type": "object", "properties": {"spec": spec}}))
 }
@@ -18,18 +18,18 @@ fn errors(schema: &StructuralSchema, spec: &Value) -> Vec<String> {
 #[test]
 fn defaults_are_set_below_lists_and_maps() {
     let item = json!({"type": "object", "properties": {"v": {"type": "integer", "default": 7}, "w": {"type": "integer"}}});
-    let schema = object(&json!({
+    let schema = schema_with_spec(&json!({
         "l": {"type": "array", "items": item}, "m": {"type": "object", "additionalProperties": item},
         "o": {"type": "object", "default": {}, "properties": {"a": {"type": "string", "default": "x"}}},
         "null": {"type": "string", "default": "y"}, "nullable": {"type": "string", "default": "y", "nullable": true},
     }));
     let mut v = json!({"spec": {"l": [{}, {"v": 1}, null], "m": {"k": {}}, "null": null, "nullable": null}});
-    schema.default(&mut v);
+    schema.apply_defaults(&mut v);
     let wanted = json!({"spec": {
         "l": [{"v": 7}, {"v": 1}, null], "m": {"k": {"v": 7}}, "o": {"a": "x"}, "null": "y", "nullable": null,
     }});
     assert_eq!(v, wanted);
-    schema.default(&mut v);
+    schema.apply_defaults(&mut v);
     assert_eq!(v, wanted);
 }
 
@@ -37,9 +37,9 @@ fn defaults_are_set_below_lists_and_maps() {
 fn defaults_take_a_limited_amount_of_memory() {
     let text = "x".repeat(100_000);
     let item = json!({"type": "object", "properties": {"v": {"type": "string", "default": text}}});
-    let schema = object(&json!({"l": {"type": "array", "items": item}}));
+    let schema = schema_with_spec(&json!({"l": {"type": "array", "items": item}}));
     let mut v = json!({"spec": {"l": vec![json!({}); 100_000]}});
-    schema.default(&mut v);
+    schema.apply_defaults(&mut v);
     let items = v["spec"]["l"].as_array().unwrap();
     let filled = items.iter().filter(|i| i.get("v").is_some()).count();
     assert!((100..1000).contains(&filled), "{filled}");
@@ -49,15 +49,15 @@ fn defaults_take_a_limited_amount_of_memory() {
 fn large_defaults_are_encoded_once() {
     let text = json!({"type": "string"});
     let large: Vec<String> = (0..100).map(|i| format!("item {i}")).collect();
-    let schema = object(&json!({
+    let schema = schema_with_spec(&json!({
         "large": {"type": "object", "default": {"l": large}, "properties": {
             "l": {"type": "array", "items": text}, "more": {"type": "string", "default": "x"},
         }},
         "small": {"type": "integer", "default": 7},
     }));
     let (mut part, mut whole) = (json!({"spec": {}}), json!({"spec": {}}));
-    let (bytes, encoded) = schema.default_for_encoding(&mut part);
-    assert_eq!(schema.default(&mut whole), bytes);
+    let (bytes, encoded) = schema.apply_defaults_for_encoding(&mut part);
+    assert_eq!(schema.apply_defaults(&mut whole), bytes);
     assert_eq!(part, json!({"spec": {"small": 7}}));
     assert_eq!(encoded[0].path, ["spec", "large"]);
     let large: Value = serde_json::from_str(encoded[0].json).unwrap();
@@ -69,7 +69,7 @@ fn unspecified_fields_are_removed_where_they_are_not_preserved() {
     let free = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {
         "known": {"type": "object", "properties": {"a": {"type": "integer"}}},
     }});
-    let schema = object(&json!({
+    let schema = schema_with_spec(&json!({
         "free": free, "closed": {"type": "object"}, "any": {"type": "object", "additionalProperties": true},
         "l": {"type": "array", "items": {"type": "object", "properties": {"a": {"type": "integer"}}}},
     }));
@@ -106,7 +106,7 @@ fn unspecified_fields_are_removed_where_they_are_not_preserved() {
 
 #[test]
 fn embedded_resources_have_valid_metadata() {
-    let schema = object(
+    let schema = schema_with_spec(
         &json!({"e": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true}}),
     );
     let refused = |e: Value| {
@@ -139,7 +139,7 @@ fn embedded_resources_have_valid_metadata() {
 
 #[test]
 fn constraints_have_the_messages_of_upstream() {
-    let schema = object(&json!({
+    let schema = schema_with_spec(&json!({
         "n": {"type": "integer", "format": "int32", "minimum": 1, "exclusiveMaximum": true, "maximum": 9},
         "s": {"type": "string", "minLength": 2, "maxLength": 3, "pattern": "^a"}, "d": {"type": "string", "format": "date"},
         "l": {"type": "array", "minItems": 1, "items": {"type": "string"}}, "f": {"type": "number", "multipleOf": 0.1},
@@ -208,7 +208,7 @@ fn constraints_have_the_messages_of_upstream() {
 
 #[test]
 fn alternatives_show_the_errors_of_the_best_one() {
-    let schema = object(&json!({
+    let schema = schema_with_spec(&json!({
         "any": {"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}], "pattern": "^[0-9]+m?$"},
         "one": {"type": "object", "oneOf": [{"required": ["a"]}, {"required": ["b"]}], "properties": {"a": {"type": "string"}, "b": {"type": "string"}}},
         "all": {"type": "string", "allOf": [{"minLength": 2}, {"pattern": "^a"}]}, "not": {"type": "string", "not": {"enum": ["x"]}},
@@ -258,9 +258,9 @@ fn alternatives_show_the_errors_of_the_best_one() {
 }
 
 #[test]
-fn updates_may_leave_invalid_values() {
+fn updates_tolerate_unchanged_invalid_values() {
     let item = json!({"type": "object", "properties": {"k": {"type": "string"}, "v": {"type": "string", "maxLength": 1}}});
-    let schema = object(&json!({
+    let schema = schema_with_spec(&json!({
         "a": {"type": "string", "maxLength": 1}, "n": {"type": "string"},
         "map": {"type": "array", "items": item, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"]},
         "atomic": {"type": "array", "items": item}, "set": {"type": "array", "items": {"type": "string"}, "x-kubernetes-list-type": "set"},
@@ -320,7 +320,7 @@ fn the_subresource_status_validates_the_status_alone() {
 
 #[test]
 fn rules_are_not_checked_for_values_of_the_wrong_type() {
-    let schema = object(
+    let schema = schema_with_spec(
         &json!({"a": {"type": "string", "x-kubernetes-validations": [{"rule": "self != ''"}]}}),
     );
     let errors = errors(&schema, &json!({"a": 1}));
@@ -330,7 +330,7 @@ fn rules_are_not_checked_for_values_of_the_wrong_type() {
 }
 
 #[test]
-fn deep_schemas_and_objects_are_no_problem() {
+fn deep_schemas_and_objects_do_not_overflow_the_stack() {
     for (depth, found) in [(40, 1), (400, 0)] {
         let (mut schema, mut object) = (json!({"type": "string", "maxLength": 1}), json!("long"));
         for _ in 0..depth {
@@ -341,7 +341,7 @@ fn deep_schemas_and_objects_are_no_problem() {
         let parsed = StructuralSchema::parse(&schema);
         assert_eq!(parsed.validate(&object, None).len(), found);
         parsed.prune(&mut object);
-        parsed.default(&mut object);
+        parsed.apply_defaults(&mut object);
         let _ = parsed.as_builtin_schema();
     }
 }

@@ -6,11 +6,11 @@ use serde_json::{Map, Value};
 
 use super::alternatives;
 use super::correlation::{OldItems, is_unchanged};
-use super::findings::{Findings, ValuePath};
 use super::formats::Format;
 use super::node::{AdditionalProperties, JsonType, StructuralNode};
 use super::numbers::is_integer;
 use super::scalars::{check_enum, check_number, check_text};
+use super::validation_result::{ValidationResult, ValuePath};
 
 impl JsonType {
     /// The type as messages name it.
@@ -48,7 +48,7 @@ impl JsonType {
 }
 
 /// The type and the format of a value in messages.
-fn found(value: &Value) -> (&'static str, &'static str) {
+fn type_and_format(value: &Value) -> (&'static str, &'static str) {
     match value {
         Value::Null => ("null", ""),
         Value::Bool(_) => ("boolean", ""),
@@ -60,8 +60,13 @@ fn found(value: &Value) -> (&'static str, &'static str) {
     }
 }
 
-fn wrong_type(value_path: &ValuePath<'_>, wanted: &str, found: &str, out: &mut Findings) {
-    out.fail(ErrorKind::TypeInvalid, value_path, |path| {
+fn add_type_error(
+    value_path: &ValuePath<'_>,
+    wanted: &str,
+    found: &str,
+    out: &mut ValidationResult,
+) {
+    out.add_error(ErrorKind::TypeInvalid, value_path, |path| {
         let detail = format!("{path} in body must be of type {wanted}: {found:?}");
         (Some(format!("{found:?}")), detail)
     });
@@ -74,7 +79,7 @@ pub(super) fn validate(
     value: &Value,
     old: Option<&Value>,
     value_path: &ValuePath<'_>,
-    out: &mut Findings,
+    out: &mut ValidationResult,
 ) -> bool {
     let (was_invalid, checkpoint) = (std::mem::take(&mut out.is_invalid), out.checkpoint());
     let mut is_changed = check(node, value, old, value_path, out);
@@ -97,7 +102,7 @@ fn check(
     value: &Value,
     old: Option<&Value>,
     value_path: &ValuePath<'_>,
-    out: &mut Findings,
+    out: &mut ValidationResult,
 ) -> bool {
     let constraints = node.constraints.as_deref();
     let format = constraints.and_then(|c| c.format.as_ref());
@@ -111,7 +116,7 @@ fn check(
         return false;
     }
     // Successful checks are counted as upstream does: one for each validator that applies.
-    out.matches += 4;
+    out.match_count += 4;
     if let Some(c) = constraints {
         if out.can_stop_early() {
             return false;
@@ -124,21 +129,21 @@ fn check(
     }
     match value {
         Value::String(s) => {
-            out.matches += 1;
+            out.match_count += 1;
             if let Some(c) = constraints {
                 check_text(c, s, value_path, out);
             }
         }
         Value::Number(n) => {
-            out.matches += 2;
+            out.match_count += 2;
             check_number(node.ty, constraints, n, value_path, out);
         }
         Value::Array(items) => {
-            out.matches += 2;
+            out.match_count += 2;
             return check_items(node, items, old, value_path, out);
         }
         Value::Object(map) => {
-            out.matches += 1;
+            out.match_count += 1;
             return check_fields(node, map, old, value_path, out);
         }
         _ => {}
@@ -151,19 +156,19 @@ fn check_type(
     format: Option<&(Box<str>, Format)>,
     value: &Value,
     value_path: &ValuePath<'_>,
-    out: &mut Findings,
+    out: &mut ValidationResult,
 ) {
     let ty = node.ty;
-    let (found, found_format) = found(value);
+    let (found, found_format) = type_and_format(value);
     if value.is_null() {
         if ty == JsonType::Any || node.nullable {
-            out.matches += 1;
+            out.match_count += 1;
         } else {
-            wrong_type(value_path, ty.name(), found, out);
+            add_type_error(value_path, ty.name(), found, out);
         }
         return;
     }
-    out.matches += 1;
+    out.match_count += 1;
     if !ty.accepts(value) {
         let is_text = value.is_string() || value.is_array();
         let is_numeric = ty == JsonType::Number || ty.has_integers();
@@ -171,13 +176,13 @@ fn check_type(
             // Upstream names the format as the expected type if the value is neither a string nor
             // an array.
             Some((format, _)) if !is_text => {
-                return wrong_type(value_path, format, found_format, out);
+                return add_type_error(value_path, format, found_format, out);
             }
             Some(_) if !is_numeric => {}
-            _ => return wrong_type(value_path, ty.name(), found, out),
+            _ => return add_type_error(value_path, ty.name(), found, out),
         }
     }
-    out.matches += 1;
+    out.match_count += 1;
 }
 
 fn check_count(
@@ -185,17 +190,17 @@ fn check_count(
     (min, max): (Option<u64>, Option<u64>),
     noun: &str,
     value_path: &ValuePath<'_>,
-    out: &mut Findings,
+    out: &mut ValidationResult,
 ) {
     let size = size as u64;
     if let Some(min) = min.filter(|min| size < *min) {
-        out.fail(ErrorKind::Invalid, value_path, |path| {
+        out.add_error(ErrorKind::Invalid, value_path, |path| {
             let detail = format!("{path} in body should have at least {min} {noun}");
             (Some(size.to_string()), detail)
         });
     }
     if let Some(max) = max.filter(|max| size > *max) {
-        out.fail(ErrorKind::TooMany, value_path, |_| {
+        out.add_error(ErrorKind::TooMany, value_path, |_| {
             let items = if max == 1 { "item" } else { "items" };
             let detail = format!("must have at most {max} {items}");
             (Some(size.to_string()), detail)
@@ -208,7 +213,7 @@ fn check_items(
     items: &[Value],
     old: Option<&Value>,
     value_path: &ValuePath<'_>,
-    out: &mut Findings,
+    out: &mut ValidationResult,
 ) -> bool {
     let mut is_changed = false;
     if let Some(item) = node.items.as_deref() {
@@ -233,7 +238,7 @@ fn check_fields(
     map: &Map<String, Value>,
     old: Option<&Value>,
     value_path: &ValuePath<'_>,
-    out: &mut Findings,
+    out: &mut ValidationResult,
 ) -> bool {
     let constraints = node.constraints.as_deref();
     if let Some(c) = constraints {
@@ -258,7 +263,7 @@ fn check_fields(
     for name in constraints.map_or(&[][..], |c| &c.required) {
         if !map.contains_key(&**name) {
             let value_path = value_path.field(name);
-            out.fail(ErrorKind::Required, &value_path, |_| (None, String::new()));
+            out.add_error(ErrorKind::Required, &value_path, |_| (None, String::new()));
         }
     }
     is_changed

@@ -36,13 +36,19 @@ mod tests {
     use crate::admission::signers::testing::validate;
 
     #[test]
-    fn approval_takes_a_right_on_the_signer() {
+    fn approval_requires_permission_on_the_signer() {
         let old = json!({"spec": {"signerName": "a.b/c"}, "status": {}});
         let mut new = old.clone();
         new["status"] = json!({"conditions": [{"type": "Approved"}]});
         let approve = |subresource, signer| {
-            let right = ("approve", signer);
-            validate(&CertificateApproval, subresource, &new, Some(&old), right)
+            let permission = ("approve", signer);
+            validate(
+                &CertificateApproval,
+                subresource,
+                &new,
+                Some(&old),
+                permission,
+            )
         };
         assert_eq!(approve("approval", "a.b/c"), Ok(()));
         assert_eq!(approve("approval", "a.b/*"), Ok(()));

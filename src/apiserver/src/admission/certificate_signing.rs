@@ -47,13 +47,14 @@ mod tests {
     use super::*;
     use crate::admission::signers::testing::validate;
 
-    /// `right` is the user's only permission: a verb and the name of a signer.
+    /// `permission` is the user's only permission: a verb and the name of a signer.
     #[test]
-    fn signing_takes_a_right_on_the_signer() {
+    fn signing_requires_permission_on_the_signer() {
         let old = json!({"spec": {"signerName": "a.b/c"}, "status": {}});
         let mut new = old.clone();
         new["status"] = json!({"conditions": [{"type": "Approved"}]});
-        let sign = |old, right| validate(&CertificateSigning, "status", &new, Some(old), right);
+        let sign =
+            |old, permission| validate(&CertificateSigning, "status", &new, Some(old), permission);
         assert_eq!(sign(&old, ("sign", "a.b/c")), Ok(()));
         assert!(sign(&old, ("approve", "a.b/c")).is_err());
         assert_eq!(sign(&new, ("", "")), Ok(()), "nothing has changed");

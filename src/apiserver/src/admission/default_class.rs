@@ -14,7 +14,7 @@ pub(super) fn default_class(
     built_in: Option<&str>,
 ) -> Option<String> {
     let mut defaults = Vec::new();
-    objects.each(group, plural, &mut |class| {
+    objects.for_each(group, plural, &mut |class| {
         if text(class, &["metadata", "annotations", annotation]) == "true" {
             let (name, created) = (name(class), text(class, &["metadata", "creationTimestamp"]));
             defaults.push((

@@ -58,7 +58,7 @@ mod tests {
             let class = json!({ "metadata": metadata });
             ("networking.k8s.io", "ingressclasses", "", class)
         };
-        let objects = testing::objects(vec![
+        let objects = testing::fake_reader(vec![
             class("a", "false"),
             class("c", "true"),
             class("b", "true"),

@@ -37,7 +37,7 @@ impl AdmissionPlugin for DefaultStorageClass {
             cx.objects,
             classes,
             DEFAULT_STORAGE_CLASS_ANNOTATION,
-            Some(STORAGE_CLASS_ANNOTATION),
+            Some(local_volumes::CLASS_NAME),
         ) {
             map_mut(claim, &["spec"]).insert("storageClassName".into(), class.into());
         }
@@ -64,7 +64,7 @@ mod tests {
                 json!({"metadata": metadata}),
             )
         };
-        let objects = testing::objects(vec![
+        let objects = testing::fake_reader(vec![
             class("a", "2020", "true"),
             class("b", "2021", "true"),
             class("local", "2023", "true"),

@@ -7,7 +7,7 @@ use kontiki_api::object::{list, text};
 use kontiki_api::taints::{NO_EXECUTE, NOT_READY, UNREACHABLE};
 use serde_json::json;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation, append};
+use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation, append_to_list};
 
 pub(super) struct DefaultTolerationSeconds;
 
@@ -39,7 +39,7 @@ impl AdmissionPlugin for DefaultTolerationSeconds {
             if !is_tolerated {
                 let toleration = json!({"key": taint, "operator": "Exists", "effect": NO_EXECUTE,
                     "tolerationSeconds": TOLERATION_SECONDS});
-                append(pod, &["spec"], "tolerations", toleration);
+                append_to_list(pod, &["spec"], "tolerations", toleration);
             }
         }
         Ok(())
@@ -55,9 +55,10 @@ mod tests {
     use crate::admission::testing;
 
     fn tolerations(spec: Value, old: Option<&Value>) -> Value {
-        let objects = testing::objects(Vec::new());
+        let objects = testing::fake_reader(Vec::new());
         let pod = testing::pod(spec);
-        let admitted = testing::write(&DefaultTolerationSeconds, &objects, known::pods(), pod, old);
+        let admitted =
+            testing::admit_write(&DefaultTolerationSeconds, &objects, known::pods(), pod, old);
         admitted.expect("admitted")["spec"]["tolerations"].take()
     }
 

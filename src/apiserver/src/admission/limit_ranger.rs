@@ -63,8 +63,8 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
     let (objects, effects) = (cx.objects, &mut cx.effects);
     // Admission runs again if a LimitRange is added (`collection_dependencies`) or changed (`depend_on`) before the write commits.
     let collection = ("", "limitranges", namespace.to_owned());
-    effects.complete.push(collection);
-    objects.each_in_namespace("", "limitranges", namespace, &mut |range| {
+    effects.collection_dependencies.push(collection);
+    objects.for_each_in_namespace("", "limitranges", namespace, &mut |range| {
         effects.depend_on(("", "limitranges"), range);
         let (mut requests, mut limits) = (ResourceList::new(), ResourceList::new());
         let is_for_containers = |l: &&Value| text(l, &["type"]) == "Container";
@@ -72,8 +72,8 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
             .iter()
             .filter(is_for_containers)
         {
-            requests.extend(resource_list::read(limit.get("defaultRequest")));
-            limits.extend(resource_list::read(limit.get("default")));
+            requests.extend(resource_list::from_json(limit.get("defaultRequest")));
+            limits.extend(resource_list::from_json(limit.get("default")));
         }
         let mut notes = Vec::new();
         for (key, container_kind) in [
@@ -86,15 +86,15 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
                 .into_iter()
                 .flatten()
             {
-                for (side, word, defaults) in [
+                for (field, field_singular, defaults) in [
                     ("requests", "request", &requests),
                     ("limits", "limit", &limits),
                 ] {
-                    let added = complete(container, side, defaults);
+                    let added = add_missing_defaults(container, field, defaults);
                     if !added.is_empty() {
                         let name = text(container, &["name"]);
                         notes.push(format!(
-                            "{} {word} for {container_kind} {name}",
+                            "{} {field_singular} for {container_kind} {name}",
                             added.join(", ")
                         ));
                     }
@@ -109,13 +109,17 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
 }
 
 /// Adds the default requests or limits that a container lacks, and returns the names of the added resources.
-fn complete(container: &mut Value, side: &str, defaults: &ResourceList) -> Vec<String> {
+fn add_missing_defaults(
+    container: &mut Value,
+    field: &str,
+    defaults: &ResourceList,
+) -> Vec<String> {
     let missing: Vec<_> = defaults
         .iter()
-        .filter(|(name, _)| get(container, &["resources", side, name]).is_none())
+        .filter(|(name, _)| get(container, &["resources", field, name]).is_none())
         .collect();
     for (name, q) in &missing {
-        map_mut(container, &["resources", side]).insert((*name).clone(), q.to_string().into());
+        map_mut(container, &["resources", field]).insert((*name).clone(), q.to_string().into());
     }
     missing.into_iter().map(|(name, _)| name.clone()).collect()
 }
@@ -130,7 +134,7 @@ fn check(
     // For a new pod, the mutating phase has already made the write depend on all LimitRanges.
     if !request.creates("", "pods") {
         let collection = ("", "limitranges", request.namespace.to_owned());
-        effects.complete.push(collection);
+        effects.collection_dependencies.push(collection);
     }
     let visit = &mut |range: &Value| {
         effects.depend_on(("", "limitranges"), range);
@@ -148,14 +152,14 @@ fn check(
     };
     let namespace = request.namespace;
     cx.objects
-        .each_in_namespace("", "limitranges", namespace, visit);
+        .for_each_in_namespace("", "limitranges", namespace, visit);
     refusal.map_or(Ok(()), Err)
 }
 
 /// Returns a message for each bound of a LimitRange item that the object violates.
 fn violations(plural: &str, limit: &Value, object: &Value) -> Vec<String> {
     let kind = text(limit, &["type"]);
-    let bounds = |key: &str| resource_list::read(limit.get(key)).into_iter();
+    let bounds = |key: &str| resource_list::from_json(limit.get(key)).into_iter();
     let within = |requests: &ResourceList, limits: &ResourceList| -> Vec<String> {
         let min = bounds("min")
             .filter_map(|(n, q)| check_min(kind, &n, q, requests.get(&n), limits.get(&n)));
@@ -170,7 +174,7 @@ fn violations(plural: &str, limit: &Value, object: &Value) -> Vec<String> {
             let containers = ["containers", "initContainers"].iter();
             let containers = containers.flat_map(|key| list(object, &["spec", key]));
             let specified =
-                |c: &Value, side: &str| resource_list::read(get(c, &["resources", side]));
+                |c: &Value, field: &str| resource_list::from_json(get(c, &["resources", field]));
             containers
                 .flat_map(|c| within(&specified(c, "requests"), &specified(c, "limits")))
                 .collect()
@@ -180,7 +184,8 @@ fn violations(plural: &str, limit: &Value, object: &Value) -> Vec<String> {
             &resource_list::pod_total_without_overhead(object, ResourceField::Limits),
         ),
         ("PersistentVolumeClaim", "persistentvolumeclaims") => {
-            let requests = resource_list::read(get(object, &["spec", "resources", "requests"]));
+            let requests =
+                resource_list::from_json(get(object, &["spec", "resources", "requests"]));
             let min =
                 bounds("min").filter_map(|(n, q)| check_min(kind, &n, q, requests.get(&n), None));
             // A claim has requests only, and the maximum applies to them.
@@ -264,7 +269,7 @@ mod tests {
 
     fn ranges(limit: Value) -> impl ObjectReader {
         let range = json!({"metadata": {"name": "r"}, "spec": {"limits": vec![limit]}});
-        testing::objects(vec![("", "limitranges", "ns", range)])
+        testing::fake_reader(vec![("", "limitranges", "ns", range)])
     }
 
     fn refusal(limit: Value, plural: &str, object: &Value) -> Option<String> {
@@ -273,13 +278,13 @@ mod tests {
             (WriteOptions::default(), UserInfo::default(), ranges(limit));
         let request = AdmissionRequest {
             name: kontiki_api::object::name(object),
-            ..testing::create(resource, object.clone(), &options, &user)
+            ..testing::create_request(resource, object.clone(), &options, &user)
         };
         testing::validate(&LimitRanger, &request, &mut testing::context(&objects)).err()
     }
 
     #[test]
-    fn containers_get_what_they_do_not_state() {
+    fn containers_get_defaults_for_missing_requests_and_limits() {
         let range = ranges(
             json!({"type": "Container", "defaultRequest": {"cpu": "100m", "memory": "1Gi"}, "default": {"cpu": "500m"}}),
         );
@@ -288,7 +293,7 @@ mod tests {
         let mut cx = testing::context(&range);
         set_defaults(&mut cx, "ns", &mut pod);
         assert_eq!(
-            cx.effects.unchanged[0].name, "r",
+            cx.effects.object_dependencies[0].name, "r",
             "the write depends on the LimitRange"
         );
         assert_eq!(
@@ -309,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_stay_between_their_limits() {
+    fn resources_outside_the_bounds_are_rejected() {
         let pod = |cpu: &str, cpu_limit: &str| json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}, "limits": {"cpu": cpu_limit}}}]}});
         let limit = |kind: &str| json!({"type": kind, "min": {"cpu": "500m"}, "max": {"cpu": "1"}, "maxLimitRequestRatio": {"cpu": "1500m"}});
         for kind in ["Container", "Pod"] {

@@ -8,13 +8,15 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Cause, Reason};
-use kontiki_base::compute;
+use kontiki_base::run_cpu_bound;
 use kontiki_registry::PolicyPatch;
 use kontiki_schema::Strictness;
 use kontiki_schema::patch::{PatchError, json};
 use serde_json::Value;
 
-use super::policy::{AdmissionPolicies, ConfigurationError, Invocation, RequestView, invocations};
+use super::policy::{
+    AdmissionPolicies, ConfigurationError, Invocation, RequestView, matching_invocations,
+};
 use super::reinvocation::MutatorKind;
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
 
@@ -28,7 +30,7 @@ enum MutationError {
     /// The evaluation failed; the policy's `failurePolicy` applies.
     Failed(String),
     /// The result is not an object of the kind.
-    Refused(ApiError),
+    InvalidResult(ApiError),
 }
 
 #[async_trait]
@@ -47,7 +49,7 @@ impl AdmissionPlugin for MutatingAdmissionPolicy {
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         // Policies are matched once, before any mutation.
-        let found = invocations(&self.policies.mutating, request, cx);
+        let found = matching_invocations(&self.policies.mutating, request, cx);
         if found.is_empty() {
             return Ok(());
         }
@@ -62,27 +64,32 @@ async fn apply(
     cx: &mut AdmissionContext<'_>,
 ) -> Result<(), ApiError> {
     let mutator = MutatorKind::Policies;
-    cx.reinvocation.begin(mutator, request.object.as_ref());
+    cx.reinvocation
+        .begin_calls(mutator, request.object.as_ref());
     let (mut misconfigured, mut refused) = (Vec::new(), Vec::new());
     for found in found {
         let invocation = match found {
             Ok(invocation) => invocation,
             Err(e) => {
                 let binding = e.binding.as_ref().map(|b| b.name.as_str());
-                misconfigured.push(message(&e.policy.name, binding, &e.message));
+                misconfigured.push(denial_message(&e.policy.name, binding, &e.message));
                 continue;
             }
         };
         let policy = &invocation.policy;
         let mut fail = |why: &str| {
             if !policy.ignores_failures {
-                refused.push(message(&policy.name, Some(&invocation.binding.name), why));
+                refused.push(denial_message(
+                    &policy.name,
+                    Some(&invocation.binding.name),
+                    why,
+                ));
             }
         };
         let mut view = RequestView::new(&invocation, request, cx);
-        view.review.convert(cx.kinds).await?;
+        view.review.convert_by_webhook(cx.kind_versions).await?;
         // `compute` keeps a slow expression from blocking other requests.
-        let is_match = compute(|| matches(&view, &invocation, request, cx));
+        let is_match = run_cpu_bound(|| matches_conditions(&view, &invocation, request, cx));
         drop(view);
         match is_match {
             Ok(true) => {}
@@ -92,15 +99,15 @@ async fn apply(
                 continue;
             }
         }
-        let id = id(&invocation);
-        if !cx.reinvocation.allows(mutator, &id) {
+        let id = invocation_id(&invocation);
+        if !cx.reinvocation.should_call(mutator, &id) {
             continue;
         }
         let mut has_changed = false;
-        for index in 0..policy.expressions().mutations() {
+        for index in 0..policy.expressions().mutation_count() {
             let mut view = RequestView::new(&invocation, request, cx);
-            view.review.convert(cx.kinds).await?;
-            let mutated = compute(|| mutate(&view, &invocation, index, request, cx));
+            view.review.convert_by_webhook(cx.kind_versions).await?;
+            let mutated = run_cpu_bound(|| mutate(&view, &invocation, index, request, cx));
             drop(view);
             match mutated {
                 Ok(None) => {}
@@ -109,19 +116,19 @@ async fn apply(
                     has_changed = true;
                 }
                 Err(MutationError::Failed(why)) => fail(&why),
-                Err(MutationError::Refused(e)) => return Err(e),
+                Err(MutationError::InvalidResult(e)) => return Err(e),
             }
         }
         cx.effects.is_mutated_by_admission |= has_changed;
         cx.reinvocation
-            .called(mutator, &id, policy.is_reinvoked, has_changed);
+            .record_call(mutator, &id, policy.reinvokes_if_needed, has_changed);
     }
-    cx.reinvocation.end(mutator, request.object.as_ref());
+    cx.reinvocation.end_calls(mutator, request.object.as_ref());
     refusal(request, misconfigured, refused)
 }
 
 /// Identifies an invocation across the first pass and the second one, in which `reinvocationPolicy: IfNeeded` repeats it.
-fn id(invocation: &Invocation) -> Arc<str> {
+fn invocation_id(invocation: &Invocation) -> Arc<str> {
     let param = |key| {
         let params = invocation.params.as_ref();
         params.map_or("", |p| kontiki_api::object::text(p, &["metadata", key]))
@@ -135,7 +142,7 @@ fn id(invocation: &Invocation) -> Arc<str> {
     .into()
 }
 
-fn matches(
+fn matches_conditions(
     view: &RequestView<'_>,
     invocation: &Invocation,
     request: &AdmissionRequest<'_>,
@@ -160,19 +167,25 @@ fn mutate(
         return Ok(None);
     };
     let patch = view.evaluate(invocation, request, cx, |variables| {
-        invocation.policy.expressions().patch(index, variables)
+        invocation
+            .policy
+            .expressions()
+            .evaluate_mutation(index, variables)
     });
     let (resource, subresource) = (invocation.resource, request.subresource);
     let changed = match patch.map_err(MutationError::Failed)? {
-        PolicyPatch::Configuration(mut configuration) => {
+        PolicyPatch::ApplyConfiguration(mut configuration) => {
             for key in ["apiVersion", "kind"] {
                 if let Some(value) = object.get(key) {
                     configuration[key] = value.clone();
                 }
             }
-            let merged = cx
-                .kinds
-                .merge(object, &configuration, resource, subresource);
+            let merged = cx.kind_versions.merge_into_request_object(
+                object,
+                &configuration,
+                resource,
+                subresource,
+            );
             merged.map_err(|why| MutationError::Failed(format!("error applying patch: {why}")))?
         }
         PolicyPatch::Json(operations) => {
@@ -189,14 +202,14 @@ fn mutate(
     if changed == *object {
         return Ok(None);
     }
-    let stored = cx
-        .kinds
-        .complete(changed, resource, subresource, Strictness::Strict);
-    let stored = stored.map_err(|why| MutationError::Refused(ApiError::internal(why)))?;
+    let stored =
+        cx.kind_versions
+            .mutated_to_stored(changed, resource, subresource, Strictness::Strict);
+    let stored = stored.map_err(|why| MutationError::InvalidResult(ApiError::internal(why)))?;
     Ok((request.object.as_ref() != Some(&stored)).then_some(stored))
 }
 
-fn message(policy: &str, binding: Option<&str>, why: &str) -> String {
+fn denial_message(policy: &str, binding: Option<&str>, why: &str) -> String {
     match binding {
         Some(binding) => {
             format!("policy '{policy}' with binding '{binding}' denied request: {why}")

@@ -33,10 +33,11 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         let mutator = MutatorKind::Webhooks;
-        cx.reinvocation.begin(mutator, request.object.as_ref());
+        cx.reinvocation
+            .begin_calls(mutator, request.object.as_ref());
         for (i, webhook) in self.configurations.mutating.all().iter().enumerate() {
             let matched = matched_resource(webhook, request, cx).await?;
-            let is_allowed = cx.reinvocation.allows(mutator, &webhook.id);
+            let is_allowed = cx.reinvocation.should_call(mutator, &webhook.id);
             let Some(resource) = matched.filter(|_| is_allowed) else {
                 continue;
             };
@@ -45,7 +46,7 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
                 resource,
                 client: &self.client,
                 objects: cx.objects,
-                kinds: cx.kinds,
+                kinds: cx.kind_versions,
                 deadline: cx.deadline,
             };
             let started = Instant::now();
@@ -54,21 +55,25 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
             cx.effects.webhook_time += started.elapsed();
             let round = cx.reinvocation.round();
             let key = format!("mutation.webhook.admission.k8s.io/round_{round}_index_{i}");
-            let object = outcome.apply(&mut cx.effects, &key);
+            let object = outcome.record_effects(&mut cx.effects, &key);
             let is_changed = matches!(object, Ok(Some(_)));
             let mutation = webhook.describe_mutation(is_changed);
             cx.effects.add_audit_annotation(key, mutation);
             // A rejected write is normally checked again after this server's cache has caught up with the store. A webhook's rejection
             // does not depend on that cache, so it is marked as final.
             let object = object.inspect_err(|_| cx.effects.is_rejection_final = true)?;
-            cx.reinvocation
-                .called(mutator, &webhook.id, webhook.is_reinvoked, is_changed);
+            cx.reinvocation.record_call(
+                mutator,
+                &webhook.id,
+                webhook.reinvokes_if_needed,
+                is_changed,
+            );
             if is_changed {
                 request.object = object;
                 cx.effects.is_mutated_by_admission = true;
             }
         }
-        cx.reinvocation.end(mutator, request.object.as_ref());
+        cx.reinvocation.end_calls(mutator, request.object.as_ref());
         Ok(())
     }
 }

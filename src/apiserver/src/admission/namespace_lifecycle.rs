@@ -81,7 +81,7 @@ mod tests {
             ("", "namespaces", "", namespace)
         };
         let created = |namespaces| {
-            let objects = testing::objects(namespaces);
+            let objects = testing::fake_reader(namespaces);
             testing::admit(&NamespaceLifecycle, &objects, known::secrets(), json!({}))
         };
         assert!(created(vec![phase("ns", "Active")]).is_ok());

@@ -109,8 +109,8 @@ mod tests {
         let (options, user, old) = (WriteOptions::default(), UserInfo::default(), pod(1, "1"));
         let refusal = |declared: &[&str]| {
             let node = json!({"metadata": {"name": "n"}, "status": {"declaredFeatures": declared}});
-            let objects = testing::objects(vec![("", "nodes", "", node)]);
-            let mut request = testing::create(known::pods(), pod(2, "2"), &options, &user);
+            let objects = testing::fake_reader(vec![("", "nodes", "", node)]);
+            let mut request = testing::create_request(known::pods(), pod(2, "2"), &options, &user);
             (request.operation, request.old_object) = (Operation::Update, Some(&old));
             request.subresource = "resize";
             let mut cx = testing::context(&objects);

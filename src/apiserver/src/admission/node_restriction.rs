@@ -66,7 +66,7 @@ impl From<ApiError> for Refusal {
     }
 }
 
-fn refuse(reason: impl Into<String>) -> Result<(), Refusal> {
+fn forbid(reason: impl Into<String>) -> Result<(), Refusal> {
     Err(Refusal::Forbidden(reason.into()))
 }
 
@@ -77,11 +77,11 @@ fn check(
 ) -> Result<(), Refusal> {
     if node.is_empty() {
         let user = &request.user.name;
-        return refuse(format!("could not determine node from user {user:?}"));
+        return forbid(format!("could not determine node from user {user:?}"));
     }
     let has_node_name = request.name == node;
     let refuse_name = |noun: &str| {
-        refuse(format!(
+        forbid(format!(
             "can only access {noun} with the same name as the requesting node"
         ))
     };
@@ -92,7 +92,7 @@ fn check(
         ("", "serviceaccounts") if request.subresource == "token" => {
             check_token_request(node, request, cx)
         }
-        ("coordination.k8s.io", "leases") if request.namespace != NODE_LEASE_NAMESPACE => refuse(
+        ("coordination.k8s.io", "leases") if request.namespace != NODE_LEASE_NAMESPACE => forbid(
             format!("can only access leases in the {NODE_LEASE_NAMESPACE:?} system namespace"),
         ),
         ("coordination.k8s.io", "leases") if !has_node_name => refuse_name("node lease"),
@@ -112,7 +112,7 @@ fn check_pod(
 ) -> Result<(), Refusal> {
     let runs_here = |pod: &Value| text(pod, &["spec", "nodeName"]) == node;
     let can_only = |action: &str| {
-        refuse(format!(
+        forbid(format!(
             "node {node:?} can only {action} with spec.nodeName set to itself"
         ))
     };
@@ -124,10 +124,10 @@ fn check_pod(
         ("status", ..) => can_only("update pod status for pods"),
         ("eviction", _, Some(old)) if runs_here(old) => Ok(()),
         ("eviction", ..) => can_only("evict pods"),
-        ("", ..) => refuse(format!(
+        ("", ..) => forbid(format!(
             "unexpected operation \"UPDATE\", node {node:?} can only create and delete mirror pods"
         )),
-        (other, ..) => refuse(format!(
+        (other, ..) => forbid(format!(
             "unexpected pod subresource {other:?}, only 'status' and 'eviction' are allowed"
         )),
     }
@@ -148,7 +148,7 @@ fn check_pod_status(node: &str, new: &Value, old: &Value) -> Result<(), Refusal>
     ] {
         let field = |o| get(o, &path).cloned().unwrap_or_default();
         if field(new) != field(old) {
-            return refuse(format!("node {node:?} cannot update {subject}"));
+            return forbid(format!("node {node:?} cannot update {subject}"));
         }
     }
     Ok(())
@@ -157,12 +157,12 @@ fn check_pod_status(node: &str, new: &Value, old: &Value) -> Result<(), Refusal>
 /// Checks that a pod created by a kubelet is a mirror pod and refers to no API objects.
 fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Result<(), Refusal> {
     let requires = |requirement: &str| {
-        refuse(format!(
+        forbid(format!(
             "node {node:?} can only create pods with {requirement}"
         ))
     };
     if get(pod, &["metadata", "annotations", MIRROR_POD_ANNOTATION]).is_none() {
-        return refuse(format!(
+        return forbid(format!(
             "pod does not have {MIRROR_POD_ANNOTATION:?} annotation, node {node:?} can only create mirror pods"
         ));
     }
@@ -180,7 +180,7 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
         return requires("a controller owner reference set to itself");
     }
     if is_true(owner, &["blockOwnerDeletion"]) {
-        return refuse(format!(
+        return forbid(format!(
             "node {node:?} must not set blockOwnerDeletion on an owner reference"
         ));
     }
@@ -188,14 +188,14 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
     let object = object.ok_or_else(|| ApiError::not_found(catalogue::known::nodes(), node))?;
     let (uid, owner_uid) = (object::uid(&object), text(owner, &["uid"]));
     if uid != owner_uid {
-        return refuse(format!(
+        return forbid(format!(
             "node {node} UID mismatch: expected {owner_uid} got {uid}"
         ));
     }
     let references = referenced_objects(pod);
     let referenced = references.first().and_then(|r| r.split('/').next());
     match referenced.or(unnamed_projected_resource(pod)) {
-        Some(resource) => refuse(format!(
+        Some(resource) => forbid(format!(
             "node {node:?} can not create pods that reference {resource}"
         )),
         None => Ok(()),
@@ -205,7 +205,7 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
 fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal> {
     if request.name != node {
         let other = request.name;
-        return refuse(format!(
+        return forbid(format!(
             "node {node:?} is not allowed to modify node {other:?}"
         ));
     }
@@ -213,11 +213,11 @@ fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal>
         return Ok(());
     };
     let Some(old) = request.old_object else {
-        let labels = labels::forbidden(new, &Value::Null).join(", ");
+        let labels = labels::forbidden_changes(new, &Value::Null).join(", ");
         return if labels.is_empty() {
             Ok(())
         } else {
-            refuse(format!(
+            forbid(format!(
                 "node {node:?} is not allowed to set the following labels: {labels}"
             ))
         };
@@ -227,14 +227,14 @@ fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal>
         (["metadata", "ownerReferences"], "ownerReferences"),
     ] {
         if list(new, &path) != list(old, &path) {
-            return refuse(format!(
+            return forbid(format!(
                 "node {node:?} is not allowed to modify {field_name}"
             ));
         }
     }
-    match labels::forbidden(new, old).join(", ") {
+    match labels::forbidden_changes(new, old).join(", ") {
         labels if labels.is_empty() => Ok(()),
-        labels => refuse(format!("is not allowed to modify labels: {labels}")),
+        labels => forbid(format!("is not allowed to modify labels: {labels}")),
     }
 }
 
@@ -243,7 +243,7 @@ fn check_claim(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal
     let (Some(new), Some(old), "status") =
         (&request.object, request.old_object, request.subresource)
     else {
-        return refuse("may only update PVC status");
+        return forbid("may only update PVC status");
     };
     let other_fields = |claim: &Value| {
         let mut claim = claim.clone();
@@ -264,7 +264,7 @@ fn check_claim(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal
     if other_fields(new) == other_fields(old) {
         return Ok(());
     }
-    refuse(format!(
+    forbid(format!(
         "node {node:?} is not allowed to update fields other than status.quantity and status.conditions"
     ))
 }
@@ -278,26 +278,26 @@ fn check_token_request(
     let token_request = request.object.as_ref().unwrap_or(&Value::Null);
     let bound = |key| text(token_request, &["spec", "boundObjectRef", key]);
     if (bound("apiVersion"), bound("kind")) != ("v1", "Pod") || bound("name").is_empty() {
-        return refuse("node requested token not bound to a pod");
+        return forbid("node requested token not bound to a pod");
     }
     let (name, uid) = (bound("name"), bound("uid"));
     if uid.is_empty() {
-        return refuse("node requested token with a pod binding without a uid");
+        return forbid("node requested token with a pod binding without a uid");
     }
     let pod = cx.objects.get("", "pods", request.namespace, name);
     let pod = pod.ok_or_else(|| ApiError::not_found(catalogue::known::pods(), name))?;
     if object::uid(&pod) != uid {
-        return refuse(format!(
+        return forbid(format!(
             "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
         ));
     }
     if text(&pod, &["spec", "nodeName"]) != node {
-        return refuse("node requested token bound to a pod scheduled on a different node");
+        return forbid("node requested token bound to a pod scheduled on a different node");
     }
     let audience = match list(token_request, &["spec", "audiences"]) {
         [] => "",
         [one] => one.as_str().unwrap_or_default(),
-        _ => return refuse("node may only request 0 or 1 audiences"),
+        _ => return forbid("node may only request 0 or 1 audiences"),
     };
     let is_authorized = || {
         (cx.is_authorized)(&Attributes {
@@ -312,7 +312,7 @@ fn check_token_request(
         return Ok(());
     }
     let user = &request.user.name;
-    refuse(format!(
+    forbid(format!(
         "{user} is not authorized to request tokens for audience {audience:?}"
     ))
 }
@@ -366,7 +366,7 @@ fn check_resource_slice(node: &str, request: &AdmissionRequest<'_>) -> Result<()
     if text(slice, &["spec", "nodeName"]) == node {
         return Ok(());
     }
-    refuse(format!(
+    forbid(format!(
         "can only {verb} ResourceSlice with the same NodeName as the requesting node"
     ))
 }
@@ -383,7 +383,7 @@ fn check_certificate_request(node: &str, request: &AdmissionRequest<'_>) -> Resu
     if subject.common_name.strip_prefix(NODE_USER_PREFIX) == Some(node) {
         return Ok(());
     }
-    refuse(format!(
+    forbid(format!(
         "can only create a node CSR with CN={NODE_USER_PREFIX}{node}"
     ))
 }

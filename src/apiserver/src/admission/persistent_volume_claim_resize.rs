@@ -29,17 +29,17 @@ impl AdmissionPlugin for PersistentVolumeClaimResize {
         let (Some(new), Some(old)) = (&request.object, request.old_object) else {
             return Ok(());
         };
-        if size(new) <= size(old) {
+        if requested_size(new) <= requested_size(old) {
             return Ok(());
         }
         if text(old, &["status", "phase"]) != "Bound" {
             return Err(request.forbidden("Only bound persistent volume claims can be expanded"));
         }
         let (group, plural) = ("storage.k8s.io", "storageclasses");
-        let class = cx.objects.get(group, plural, "", class(new));
+        let class = cx.objects.get(group, plural, "", storage_class_name(new));
         let allows = |class: &Value| is_true(class, &["allowVolumeExpansion"]);
         if let Some(class) = class.filter(allows)
-            && self::class(new) == self::class(old)
+            && storage_class_name(new) == storage_class_name(old)
         {
             cx.effects.depend_on((group, plural), &class);
             return Ok(());
@@ -50,12 +50,12 @@ impl AdmissionPlugin for PersistentVolumeClaimResize {
     }
 }
 
-fn size(claim: &Value) -> Quantity {
-    let mut requests = resource_list::read(get(claim, &["spec", "resources", "requests"]));
+fn requested_size(claim: &Value) -> Quantity {
+    let mut requests = resource_list::from_json(get(claim, &["spec", "resources", "requests"]));
     requests.remove("storage").unwrap_or(Quantity::ZERO)
 }
 
-fn class(claim: &Value) -> &str {
+fn storage_class_name(claim: &Value) -> &str {
     match text(
         claim,
         &["metadata", "annotations", STORAGE_CLASS_ANNOTATION],
@@ -80,7 +80,7 @@ mod tests {
             let class = json!({"metadata": {"name": name}, "allowVolumeExpansion": expands});
             ("storage.k8s.io", "storageclasses", "", class)
         };
-        let objects = testing::objects(vec![class("elastic", true), class("fixed", false)]);
+        let objects = testing::fake_reader(vec![class("elastic", true), class("fixed", false)]);
         let claim = |class: &str, phase: &str, size: &str| {
             let spec =
                 json!({"storageClassName": class, "resources": {"requests": {"storage": size}}});
@@ -90,7 +90,7 @@ mod tests {
         let (options, user) = (WriteOptions::default(), UserInfo::default());
         let refusal = |class: &str, phase: &str, size: &str| {
             let (old, new) = (claim(class, phase, "1Gi"), claim(class, phase, size));
-            let mut request = testing::create(resource, new, &options, &user);
+            let mut request = testing::create_request(resource, new, &options, &user);
             request.operation = Operation::Update;
             request.old_object = Some(&old);
             testing::validate(

@@ -54,7 +54,7 @@ impl AdmissionPlugin for PodResizeValidator {
             );
             return refuse("UnsupportedPlatform", why);
         }
-        let excess = excess(pod, &node);
+        let excess = requests_exceeding_allocatable(pod, &node);
         if excess.is_empty() {
             return Ok(());
         }
@@ -67,11 +67,11 @@ impl AdmissionPlugin for PodResizeValidator {
 }
 
 /// Describes each request of the pod that exceeds the allocatable resources of the node.
-fn excess(pod: &Value, node: &Value) -> Vec<String> {
+fn requests_exceeding_allocatable(pod: &Value, node: &Value) -> Vec<String> {
     // Without the status only the desired resources count.
     let desired = json!({"spec": pod.get("spec")});
     let requests = resource_list::pod_total(&desired, ResourceField::Requests);
-    let allocatable = resource_list::read(get(node, &["status", "allocatable"]));
+    let allocatable = resource_list::from_json(get(node, &["status", "allocatable"]));
     let mut out = Vec::new();
     for name in ["cpu", "memory"] {
         let to_number = |q: Quantity| match name {
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_beyond_the_node_are_named() {
+    fn requests_above_allocatable_are_reported() {
         let resources = |cpu: &str| json!({"requests": {"cpu": cpu, "memory": "1Ki"}});
         let pod = json!({
             "spec": {"containers": [{"name": "c", "resources": resources("3")}]},
@@ -104,9 +104,9 @@ mod tests {
         });
         let node = |cpu: &str| json!({"status": {"allocatable": {"cpu": cpu, "memory": "1Ki"}}});
         assert_eq!(
-            excess(&pod, &node("2500m")),
+            requests_exceeding_allocatable(&pod, &node("2500m")),
             ["cpu, requested: 3000, allocatable: 2500"]
         );
-        assert!(excess(&pod, &node("3")).is_empty());
+        assert!(requests_exceeding_allocatable(&pod, &node("3")).is_empty());
     }
 }

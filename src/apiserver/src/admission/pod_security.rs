@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
 use crate::metrics::{PodSecurityMetrics, PodSecurityRequest};
 use crate::pod_security_standards::{
-    Level, LevelVersion, NamespacePolicy, Version, evaluate, label,
+    Level, LevelVersion, NamespacePolicy, Version, evaluate, label_key,
 };
 use crate::version;
 pub(crate) use configuration::PodSecurityConfiguration;
@@ -25,7 +25,7 @@ mod existing_pods;
 const EXISTING_PODS_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The group and plural of each workload resource, and the path of its pod template.
-const TEMPLATES: [(&str, &str, &[&str]); 8] = [
+const POD_TEMPLATE_PATHS: [(&str, &str, &[&str]); 8] = [
     ("", "podtemplates", &["template"]),
     ("", "replicationcontrollers", &["spec", "template"]),
     ("apps", "replicasets", &["spec", "template"]),
@@ -41,7 +41,7 @@ const TEMPLATES: [(&str, &str, &[&str]); 8] = [
 ];
 
 /// Subresources of pods whose body is no pod, or does not change its spec.
-const OTHER_BODIES: [&str; 8] = [
+const IGNORED_POD_SUBRESOURCES: [&str; 8] = [
     "exec",
     "attach",
     "binding",
@@ -66,7 +66,7 @@ impl AdmissionPlugin for PodSecurity {
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         let is_write = matches!(request.operation, Operation::Create | Operation::Update);
         let is_checked = if request.is_for("", "pods") {
-            !OTHER_BODIES.contains(&request.subresource)
+            !IGNORED_POD_SUBRESOURCES.contains(&request.subresource)
         } else {
             let has_template = template_path(request).is_some();
             request.subresource.is_empty() && (has_template || request.is_for("", "namespaces"))
@@ -93,7 +93,7 @@ impl AdmissionPlugin for PodSecurity {
             None
         };
         if let Some(exemption) = exemption {
-            self.metrics.exempted(&labels_of(request));
+            self.metrics.record_exemption(&metric_labels(request));
             annotate(cx, "exempt", exemption);
             return Ok(());
         }
@@ -105,13 +105,13 @@ impl AdmissionPlugin for PodSecurity {
 }
 
 fn template_path(request: &AdmissionRequest<'_>) -> Option<&'static [&'static str]> {
-    let mut templates = TEMPLATES.iter();
+    let mut templates = POD_TEMPLATE_PATHS.iter();
     let found = templates.find(|(group, plural, _)| request.is_for(group, plural));
     found.map(|(_, _, path)| *path)
 }
 
 /// Returns the metric labels of the request.
-fn labels_of(request: &AdmissionRequest<'_>) -> PodSecurityRequest {
+fn metric_labels(request: &AdmissionRequest<'_>) -> PodSecurityRequest {
     PodSecurityRequest {
         request_operation: match request.operation {
             Operation::Create => "create",
@@ -127,11 +127,11 @@ fn labels_of(request: &AdmissionRequest<'_>) -> PodSecurityRequest {
 }
 
 fn annotate(cx: &mut AdmissionContext<'_>, key: &str, value: impl Into<String>) {
-    cx.effects.add_audit_annotation(label(key), value);
+    cx.effects.add_audit_annotation(label_key(key), value);
 }
 
 impl PodSecurity {
-    fn count(
+    fn record_evaluation(
         &self,
         request: &AdmissionRequest<'_>,
         mode: &'static str,
@@ -145,8 +145,9 @@ impl PodSecurity {
             Version::Minor(minor) => format!("v1.{minor}"),
         };
         let policy = (policy.level.as_str(), &*policy_version);
-        let request = labels_of(request);
-        self.metrics.evaluated(is_allowed, policy, mode, request);
+        let request = metric_labels(request);
+        self.metrics
+            .record_evaluation(is_allowed, policy, mode, request);
     }
 
     /// The policy that the labels of a namespace select, and the errors in them.
@@ -162,7 +163,7 @@ impl PodSecurity {
     ) -> Result<(), ApiError> {
         let Some(namespace) = cx.namespaces.namespace(request.namespace) else {
             // `true`: the error is fatal, so the request is rejected.
-            self.metrics.failed(true, labels_of(request));
+            self.metrics.record_error(true, metric_labels(request));
             let name = request.namespace;
             return Err(ApiError::internal(format!(
                 "failed to lookup namespace {name:?}"
@@ -177,7 +178,7 @@ impl PodSecurity {
             cx.effects.depend_on(("", "namespaces"), &namespace);
         }
         if errors.is_empty() && policy.is_privileged() {
-            self.count(request, "enforce", policy.enforce, true);
+            self.record_evaluation(request, "enforce", policy.enforce, true);
             annotate(
                 cx,
                 "enforce-policy",
@@ -190,13 +191,13 @@ impl PodSecurity {
         }
         self.annotate_errors(request, &errors, cx);
         annotate(cx, "enforce-policy", policy.enforce.to_string());
-        let (metadata, spec) = parts(pod);
+        let (metadata, spec) = metadata_and_spec(pod);
         let enforced = evaluate(policy.enforce, metadata, spec);
-        self.count(request, "enforce", policy.enforce, enforced.is_empty());
+        self.record_evaluation(request, "enforce", policy.enforce, enforced.is_empty());
         // A mode with the same level as `enforce` needs no second check if `enforce` found no violation.
         let is_checked = |mode| enforced.is_empty() && mode == policy.enforce;
         if !is_checked(policy.audit) {
-            self.report(request, "audit", policy.audit, pod, cx);
+            self.report_violations(request, "audit", policy.audit, pod, cx);
         }
         if !enforced.is_empty() {
             return Err(request.forbidden(format!(
@@ -206,7 +207,7 @@ impl PodSecurity {
             )));
         }
         if !is_checked(policy.warn) {
-            self.report(request, "warn", policy.warn, pod, cx);
+            self.report_violations(request, "warn", policy.warn, pod, cx);
         }
         Ok(())
     }
@@ -231,8 +232,8 @@ impl PodSecurity {
         };
         if !self.exempts_runtime_class(request, template, cx) {
             self.annotate_errors(request, &errors, cx);
-            self.report(request, "audit", policy.audit, template, cx);
-            self.report(request, "warn", policy.warn, template, cx);
+            self.report_violations(request, "audit", policy.audit, template, cx);
+            self.report_violations(request, "warn", policy.warn, template, cx);
         }
         Ok(())
     }
@@ -245,7 +246,7 @@ impl PodSecurity {
     ) -> bool {
         let is_exempt = self.configuration.exempts_pod(pod);
         if is_exempt {
-            self.metrics.exempted(&labels_of(request));
+            self.metrics.record_exemption(&metric_labels(request));
             annotate(cx, "exempt", "runtimeClass");
         }
         is_exempt
@@ -264,12 +265,12 @@ impl PodSecurity {
             many => format!("[{}]", many.join(", ")),
         };
         // `false`: the error is not fatal; the pod is still evaluated.
-        self.metrics.failed(false, labels_of(request));
+        self.metrics.record_error(false, metric_labels(request));
         annotate(cx, "error", format!("Failed to parse policy: {messages}"));
     }
 
     /// Reports violations of the non-enforcing modes: `audit` to the audit log, `warn` to the client.
-    fn report(
+    fn report_violations(
         &self,
         request: &AdmissionRequest<'_>,
         mode: &'static str,
@@ -277,12 +278,12 @@ impl PodSecurity {
         pod: &Value,
         cx: &mut AdmissionContext<'_>,
     ) {
-        let (metadata, spec) = parts(pod);
+        let (metadata, spec) = metadata_and_spec(pod);
         let violations = evaluate(policy, metadata, spec);
         if violations.is_empty() {
             return;
         }
-        self.count(request, mode, policy, false);
+        self.record_evaluation(request, mode, policy, false);
         let details = violations.details();
         let violations = format!("would violate PodSecurity \"{policy}\": {details}");
         match mode {
@@ -334,7 +335,7 @@ impl PodSecurity {
             let check = || {
                 existing_pods::warnings(cx.objects, request.name, new.enforce, &is_exempt, deadline)
             };
-            let warnings = kontiki_base::compute(check);
+            let warnings = kontiki_base::run_cpu_bound(check);
             cx.effects.warnings.extend(warnings);
         }
         Ok(())
@@ -342,7 +343,7 @@ impl PodSecurity {
 }
 
 /// The metadata and the spec of a pod or of a pod template.
-fn parts(pod: &Value) -> (&Value, &Value) {
+fn metadata_and_spec(pod: &Value) -> (&Value, &Value) {
     let part = |key: &str| pod.get(key).unwrap_or(&Value::Null);
     (part("metadata"), part("spec"))
 }

@@ -68,10 +68,10 @@ mod tests {
     fn a_binding_gets_the_topology_of_its_node() {
         let labels = json!({LABELS[0]: "z", "other": "x"});
         let node = json!({"metadata": {"name": "n", "labels": labels}});
-        let objects = testing::objects(vec![("", "nodes", "", node)]);
+        let objects = testing::fake_reader(vec![("", "nodes", "", node)]);
         let (options, user) = (WriteOptions::default(), UserInfo::default());
         let binding = json!({"metadata": {"name": "x"}, "target": {"kind": "Node", "name": "n"}});
-        let mut request = testing::create(known::pods(), binding, &options, &user);
+        let mut request = testing::create_request(known::pods(), binding, &options, &user);
         request.subresource = "binding";
         assert!(PodTopologyLabels.handles(&request));
         let mut cx = testing::context(&objects);

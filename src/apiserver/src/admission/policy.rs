@@ -12,17 +12,17 @@ use std::sync::Arc;
 use kontiki_registry::PolicyVariables;
 use serde_json::Value;
 
-use super::webhook::{ReviewRequest, authorization_check, decide};
+use super::webhook::{ReviewRequest, request_resource_check, run_authorization_check};
 use super::{AdmissionContext, AdmissionRequest};
 
 pub(crate) use definitions::AdmissionPolicies;
-pub(super) use invocations::{ConfigurationError, Invocation, invocations};
+pub(super) use invocations::{ConfigurationError, Invocation, matching_invocations};
 
 /// A request in the form that the CEL expressions of a policy receive.
 pub(super) struct RequestView<'a> {
     pub(super) review: ReviewRequest<'a>,
     /// The variable `request`.
-    body: Value,
+    cel_request: Value,
     namespace: Option<Arc<Value>>,
 }
 
@@ -33,9 +33,9 @@ impl<'a> RequestView<'a> {
         request: &'a AdmissionRequest<'_>,
         cx: &AdmissionContext<'_>,
     ) -> RequestView<'a> {
-        let review = ReviewRequest::new(request, invocation.resource, cx.kinds);
+        let review = ReviewRequest::new(request, invocation.resource, cx.kind_versions);
         RequestView {
-            body: review.to_cel_request(),
+            cel_request: review.to_cel_request(),
             review,
             namespace: namespace(request, cx),
         }
@@ -52,11 +52,11 @@ impl<'a> RequestView<'a> {
         evaluate(&PolicyVariables {
             object: self.review.object.as_deref(),
             old_object: self.review.old_object.as_deref(),
-            request: &self.body,
+            request: &self.cel_request,
             params: invocation.params.as_ref(),
             namespace: self.namespace.as_deref(),
-            authorize: &|check| decide(check, cx),
-            resource: authorization_check(request),
+            authorize: &|check| run_authorization_check(check, cx),
+            request_resource_check: request_resource_check(request),
         })
     }
 }

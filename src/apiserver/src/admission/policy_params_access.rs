@@ -64,20 +64,20 @@ impl AdmissionPlugin for PolicyParamsAccess {
 }
 
 /// Returns the new value at this path, or `None` if it is unset or unchanged.
-fn changed<'a>(object: &'a Value, old: Option<&Value>, path: &[&str]) -> Option<&'a Value> {
+fn changed_value<'a>(object: &'a Value, old: Option<&Value>, path: &[&str]) -> Option<&'a Value> {
     let value = get(object, path).filter(|v| v.is_object())?;
     let before = old.and_then(|old| get(old, path));
     (before != Some(value)).then_some(value)
 }
 
 /// Returns the group and resource of a `paramKind`, with `*` for unknown parts.
-fn resource_of(kind: Option<&Value>, cx: &AdmissionContext<'_>) -> (String, String) {
+fn param_resource(kind: Option<&Value>, cx: &AdmissionContext<'_>) -> (String, String) {
     let Some(kind) = kind else {
         return ("*".into(), "*".into());
     };
     let (api_version, kind) = (text(kind, &["apiVersion"]), text(kind, &["kind"]));
     let group = api_version.split_once('/').map_or("", |(group, _)| group);
-    let resource = cx.kinds.resource_for_kind(api_version, kind);
+    let resource = cx.kind_versions.resource_for_kind(api_version, kind);
     (group.into(), resource.map_or("*", |r| r.plural).into())
 }
 
@@ -86,10 +86,10 @@ fn check_policy(
     request: &AdmissionRequest<'_>,
     cx: &AdmissionContext<'_>,
 ) -> Result<(), Error> {
-    let Some(param) = changed(object, request.old_object, &["spec", "paramKind"]) else {
+    let Some(param) = changed_value(object, request.old_object, &["spec", "paramKind"]) else {
         return Ok(());
     };
-    let (group, resource) = resource_of(Some(param), cx);
+    let (group, resource) = param_resource(Some(param), cx);
     let can_read = (cx.is_authorized)(&Attributes {
         verb: "get",
         group: &group,
@@ -118,12 +118,12 @@ fn check_binding(
     let policy = text(object, &["spec", "policyName"]);
     let has_other_policy = |old: &&Value| text(old, &["spec", "policyName"]) != policy;
     let old = request.old_object.filter(|old| !has_other_policy(old));
-    let Some(reference) = changed(object, old, &["spec", "paramRef"]) else {
+    let Some(reference) = changed_value(object, old, &["spec", "paramRef"]) else {
         return Ok(());
     };
     let policy = cx.objects.get(GROUP, policies, "", policy);
     let kind = policy.as_ref().and_then(|p| get(p, &["spec", "paramKind"]));
-    let (group, resource) = resource_of(kind.filter(|k| k.is_object()), cx);
+    let (group, resource) = param_resource(kind.filter(|k| k.is_object()), cx);
     let name = text(reference, &["name"]);
     let verb = if name.is_empty() { "list" } else { "get" };
     let can_read = (cx.is_authorized)(&Attributes {
@@ -156,19 +156,19 @@ mod tests {
     /// Whether a user with only the `allowed` permission can write the object.
     fn is_admitted(plural: &str, spec: &Value, allowed: (&str, &str, &str)) -> bool {
         let policy = json!({"metadata": {"name": "p"}, "spec": {"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}}});
-        let objects = testing::objects(vec![(GROUP, "mutatingadmissionpolicies", "", policy)]);
+        let objects = testing::fake_reader(vec![(GROUP, "mutatingadmissionpolicies", "", policy)]);
         let mut cx = testing::context(&objects);
         let is_authorized = |a: &Attributes<'_>| (a.verb, a.resource, a.namespace) == allowed;
         cx.is_authorized = &is_authorized;
         let (options, user) = (WriteOptions::default(), UserInfo::default());
         let resource: &'static Resource =
             catalogue::by_name(GROUP, "v1", plural).expect("it is served");
-        let request = testing::create(resource, json!({"spec": spec}), &options, &user);
+        let request = testing::create_request(resource, json!({"spec": spec}), &options, &user);
         testing::validate(&PolicyParamsAccess, &request, &mut cx).is_ok()
     }
 
     #[test]
-    fn writers_have_to_read_the_parameters() {
+    fn writers_need_permission_to_read_the_parameters() {
         let policy = json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}});
         let plural = "validatingadmissionpolicies";
         assert!(is_admitted(plural, &json!({}), ("", "", "")));

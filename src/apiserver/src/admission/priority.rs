@@ -88,7 +88,7 @@ fn keep_priority(pod: &mut Value, old: &Value) {
 /// Returns the global default PriorityClass; if there are several, the one with the lowest value.
 fn default_class(cx: &AdmissionContext<'_>) -> Option<Value> {
     let mut lowest: Option<Value> = None;
-    cx.objects.each(GROUP, "priorityclasses", &mut |class| {
+    cx.objects.for_each(GROUP, "priorityclasses", &mut |class| {
         let value = |c: &Value| int(c, &["value"]).unwrap_or_default();
         if is_true(class, &["globalDefault"])
             && lowest.as_ref().is_none_or(|l| value(class) < value(l))
@@ -119,8 +119,9 @@ mod tests {
 
     fn write(spec: Value, old: Option<&Value>) -> Result<Value, ApiError> {
         let high = json!({"metadata": {"name": "high"}, "value": 7});
-        let objects = testing::objects(vec![(GROUP, "priorityclasses", "", high)]);
-        let written = testing::write(&Priority, &objects, known::pods(), testing::pod(spec), old);
+        let objects = testing::fake_reader(vec![(GROUP, "priorityclasses", "", high)]);
+        let written =
+            testing::admit_write(&Priority, &objects, known::pods(), testing::pod(spec), old);
         written.map(|mut pod| pod["spec"].take())
     }
 

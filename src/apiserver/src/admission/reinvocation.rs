@@ -54,22 +54,22 @@ impl Reinvocation {
     }
 
     /// Records that these mutators are about to be called.
-    pub(super) fn begin(&mut self, mutators: MutatorKind, object: Option<&Value>) {
+    pub(super) fn begin_calls(&mut self, mutators: MutatorKind, object: Option<&Value>) {
         let is_second_round = self.is_second_round;
         let calls = self.calls_of(mutators);
         if is_second_round && calls.output.as_ref() != object {
             // Another plugin has changed the object.
-            calls.outdate();
+            calls.mark_all_outdated();
         }
     }
 
     /// Whether the mutator `id` may be called in this round. The second round only repeats calls of the first.
-    pub(super) fn allows(&mut self, mutators: MutatorKind, id: &str) -> bool {
+    pub(super) fn should_call(&mut self, mutators: MutatorKind, id: &str) -> bool {
         !self.is_second_round || self.calls_of(mutators).outdated.iter().any(|o| **o == *id)
     }
 
     /// Records the call of one mutator. `is_reinvoked` is whether it has `reinvocationPolicy: IfNeeded`.
-    pub(super) fn called(
+    pub(super) fn record_call(
         &mut self,
         mutators: MutatorKind,
         id: &Arc<str>,
@@ -79,7 +79,7 @@ impl Reinvocation {
         self.is_changed |= has_changed_object;
         let calls = self.calls_of(mutators);
         if has_changed_object {
-            calls.outdate();
+            calls.mark_all_outdated();
         }
         if is_reinvoked {
             calls.up_to_date.push(id.clone());
@@ -87,12 +87,12 @@ impl Reinvocation {
     }
 
     /// Records that all of these mutators have been called.
-    pub(super) fn end(&mut self, mutators: MutatorKind, object: Option<&Value>) {
+    pub(super) fn end_calls(&mut self, mutators: MutatorKind, object: Option<&Value>) {
         let (is_second_round, is_changed) = (self.is_second_round, self.is_changed);
         let calls = self.calls_of(mutators);
         if matches!(mutators, MutatorKind::Policies) && is_changed {
             // Upstream evaluates policies again after their own changes, too.
-            calls.outdate();
+            calls.mark_all_outdated();
         }
         if !is_second_round && !calls.up_to_date.is_empty() {
             calls.output = object.cloned();
@@ -101,7 +101,7 @@ impl Reinvocation {
 }
 
 impl Calls {
-    fn outdate(&mut self) {
+    fn mark_all_outdated(&mut self) {
         self.outdated.append(&mut self.up_to_date);
     }
 }
@@ -121,18 +121,18 @@ mod tests {
     ) -> Option<[bool; 3]> {
         let ids = ["a", "b", "c"].map(Arc::<str>::from);
         let (mut round, object) = (Reinvocation::default(), json!({"a": 1}));
-        round.begin(mutators, Some(&object));
+        round.begin_calls(mutators, Some(&object));
         for (id, changes) in ids.iter().zip(changing) {
-            assert!(round.allows(mutators, id));
-            round.called(mutators, id, &**id != "b", changes);
+            assert!(round.should_call(mutators, id));
+            round.record_call(mutators, id, &**id != "b", changes);
         }
-        round.end(mutators, Some(&object));
+        round.end_calls(mutators, Some(&object));
         if !round.start_second_round() {
             return None;
         }
         let object = if by_others { json!({"a": 2}) } else { object };
-        round.begin(mutators, Some(&object));
-        let again = ids.map(|id| round.allows(mutators, &id));
+        round.begin_calls(mutators, Some(&object));
+        let again = ids.map(|id| round.should_call(mutators, &id));
         assert!(!round.start_second_round());
         Some(again)
     }

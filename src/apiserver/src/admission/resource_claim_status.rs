@@ -127,8 +127,8 @@ mod tests {
     use crate::admission::{Operation, testing};
     use crate::options::WriteOptions;
 
-    /// Whether a pod on `node` may change the status with only the permission `right` (verb, subresource and name).
-    fn is_admitted(new: &Value, old: &Value, node: &str, right: (&str, &str, &str)) -> bool {
+    /// Whether a pod on `node` may change the status with only the permission `permission` (verb, subresource and name).
+    fn is_admitted(new: &Value, old: &Value, node: &str, permission: (&str, &str, &str)) -> bool {
         let user = UserInfo {
             name: "system:serviceaccount:ns:driver".into(),
             extra: vec![(NODE_NAME_USER_EXTRA.into(), vec![node.into()])],
@@ -139,15 +139,15 @@ mod tests {
             operation: Operation::Update,
             subresource: "status",
             old_object: Some(&old),
-            ..testing::create(
+            ..testing::create_request(
                 known::resourceclaims(),
                 json!({"status": new}),
                 &options,
                 &user,
             )
         };
-        let is_authorized = |a: &Attributes<'_>| (a.verb, a.subresource, a.name) == right;
-        let objects = testing::objects(Vec::new());
+        let is_authorized = |a: &Attributes<'_>| (a.verb, a.subresource, a.name) == permission;
+        let objects = testing::fake_reader(Vec::new());
         let mut cx = AdmissionContext {
             is_authorized: &is_authorized,
             ..testing::context(&objects)
@@ -172,8 +172,8 @@ mod tests {
         assert!(!is_admitted(&reported, &allocated, "n2", local));
         assert!(!is_admitted(&allocated, &reported, "n1", binding));
         for (driver, is_own) in [("gpu.io", true), ("nic.io", false)] {
-            let right = ("arbitrary-node:update", "driver", driver);
-            assert_eq!(is_admitted(&reported, &allocated, "n2", right), is_own);
+            let permission = ("arbitrary-node:update", "driver", driver);
+            assert_eq!(is_admitted(&reported, &allocated, "n2", permission), is_own);
         }
     }
 }

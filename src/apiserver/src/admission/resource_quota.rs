@@ -52,7 +52,7 @@ impl AdmissionPlugin for ResourceQuota {
         };
         if request
             .old_object
-            .is_some_and(|old| is_free(request, object, old))
+            .is_some_and(|old| is_exempt_update(request, object, old))
         {
             return Ok(());
         }
@@ -60,7 +60,7 @@ impl AdmissionPlugin for ResourceQuota {
         let read = || {
             let mut quotas = Vec::new();
             let visit = &mut |quota: &Value| quotas.push(quota.clone());
-            objects.each_in_namespace("", "resourcequotas", namespace, visit);
+            objects.for_each_in_namespace("", "resourcequotas", namespace, visit);
             quotas
         };
         if read().is_empty() {
@@ -80,7 +80,9 @@ impl AdmissionPlugin for ResourceQuota {
         };
         for quota in &quotas {
             let charged = charge(request, object, quota, usage)?;
-            cx.effects.updated.extend(charged.map(|q| (resource, q)));
+            cx.effects
+                .additional_writes
+                .extend(charged.map(|q| (resource, q)));
         }
         Ok(())
     }
@@ -89,13 +91,13 @@ impl AdmissionPlugin for ResourceQuota {
 /// Reads the objects that decide which extended resources a ResourceClaim uses.
 fn extended_devices(objects: &dyn ObjectReader, namespace: &str, claim: &Value) -> ExtendedDevices {
     let mut found = ExtendedDevices::default();
-    objects.each("resource.k8s.io", "deviceclasses", &mut |class| {
+    objects.for_each("resource.k8s.io", "deviceclasses", &mut |class| {
         found.classes.push(class.clone());
     });
     if let Some(owner) = quota::owner_of_extended_claim(claim) {
         let pod = objects.get("", "pods", namespace, text(owner, &["name"]));
         found.pods.extend(pod);
-        objects.each_in_namespace("resource.k8s.io", "resourceclaims", namespace, &mut |c| {
+        objects.for_each_in_namespace("resource.k8s.io", "resourceclaims", namespace, &mut |c| {
             if quota::owner_of_extended_claim(c).is_some() {
                 found.claims.push(c.clone());
             }
@@ -105,7 +107,7 @@ fn extended_devices(objects: &dyn ObjectReader, namespace: &str, claim: &Value) 
 }
 
 /// Whether an update changes nothing that quotas count.
-fn is_free(request: &AdmissionRequest<'_>, new: &Value, old: &Value) -> bool {
+fn is_exempt_update(request: &AdmissionRequest<'_>, new: &Value, old: &Value) -> bool {
     // Removing the last finalizer of a terminating object deletes the object.
     let is_removed = get(new, &["metadata", "deletionTimestamp"]).is_some()
         && list(new, &["metadata", "finalizers"]).is_empty();
@@ -125,17 +127,19 @@ fn charge(
     usage: impl Fn(&Value) -> ResourceList,
 ) -> Result<Option<Value>, ApiError> {
     let resource = request.resource;
-    let hard = resource_list::read(get(quota, &["status", "hard"]));
+    let hard = resource_list::from_json(get(quota, &["status", "hard"]));
     let names = hard.keys().map(String::as_str);
-    let tracked: Vec<&str> = names.filter(|n| quota::tracks(resource, n)).collect();
+    let tracked: Vec<&str> = names
+        .filter(|n| quota::limit_applies_to_resource(resource, n))
+        .collect();
     let scopes = quota::scopes(quota.get("spec").unwrap_or(&Value::Null));
     if tracked.is_empty() || !quota::matches_scopes(resource, object, &scopes) {
         return Ok(None);
     }
     if resource.plural == "pods" {
-        check_stated(request, object, quota, &tracked)?;
+        check_required_resources(request, object, quota, &tracked)?;
     }
-    let used = resource_list::read(get(quota, &["status", "used"]));
+    let used = resource_list::from_json(get(quota, &["status", "used"]));
     if tracked.iter().any(|n| !used.contains_key(*n)) {
         return Err(request.forbidden(format!(
             "status unknown for quota: {}, resources: {}",
@@ -174,12 +178,12 @@ fn charge(
         )));
     }
     let mut charged = quota.clone();
-    map_mut(&mut charged, &["status"]).insert("used".into(), resource_list::write(&total));
+    map_mut(&mut charged, &["status"]).insert("used".into(), resource_list::to_json(&total));
     Ok(Some(charged))
 }
 
 /// Rejects a pod whose containers do not specify a resource that the quota limits.
-fn check_stated(
+fn check_required_resources(
     request: &AdmissionRequest<'_>,
     pod: &Value,
     quota: &Value,
@@ -217,17 +221,17 @@ mod tests {
         quota: &Value,
     ) -> Result<Vec<Value>, String> {
         let (options, user) = (WriteOptions::default(), UserInfo::default());
-        let mut request = testing::create(resource, new.clone(), &options, &user);
+        let mut request = testing::create_request(resource, new.clone(), &options, &user);
         if old.is_some() {
             request.operation = Operation::Update;
             request.old_object = old;
         }
         let plugin = ResourceQuota::default();
         assert!(plugin.handles(&request));
-        let objects = testing::objects(vec![("", "resourcequotas", "ns", quota.clone())]);
+        let objects = testing::fake_reader(vec![("", "resourcequotas", "ns", quota.clone())]);
         let mut cx = testing::context(&objects);
         testing::validate(&plugin, &request, &mut cx)?;
-        let updated = cx.effects.updated.into_iter();
+        let updated = cx.effects.additional_writes.into_iter();
         Ok(updated.map(|(_, q)| q["status"]["used"].clone()).collect())
     }
 
@@ -240,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_are_added_by_value() {
+    fn quantities_are_added_numerically() {
         let q = quota(
             &json!({"requests.cpu": "1", "services": "3"}),
             &json!({"requests.cpu": "600m", "services": "3"}),
@@ -260,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_limited_has_to_be_stated_and_counted() {
+    fn limited_resources_must_be_specified_and_have_a_known_usage() {
         let both = json!({"limits.cpu": "1", "memory": "1Gi"});
         assert_eq!(
             used_after(known::pods(), None, &pod("1"), &quota(&both, &json!({}))),
@@ -274,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_adds_the_difference_and_gives_nothing_back() {
+    fn an_update_charges_an_increase_and_never_lowers_the_usage() {
         let service = |kind: &str| json!({"spec": {"type": kind, "ports": [{"port": 1}]}});
         let q = quota(
             &json!({"services": "1", "services.nodeports": "1"}),

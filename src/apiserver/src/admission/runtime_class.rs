@@ -5,7 +5,7 @@ use kontiki_api::ApiError;
 use kontiki_api::object::{get, list, map_mut, text};
 use serde_json::Value;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append};
+use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append_to_list};
 
 pub(super) struct RuntimeClass;
 
@@ -70,7 +70,7 @@ fn apply(pod: &mut Value, cx: &mut AdmissionContext<'_>) -> Result<(), String> {
     }
     for toleration in list(&class, &["scheduling", "tolerations"]) {
         if !list(pod, &["spec", "tolerations"]).contains(toleration) {
-            append(pod, &["spec"], "tolerations", toleration.clone());
+            append_to_list(pod, &["spec"], "tolerations", toleration.clone());
         }
     }
     if let Some(overhead) = overhead {
@@ -90,7 +90,7 @@ mod tests {
     fn admit(spec: Value) -> Result<Value, ApiError> {
         let class = json!({"metadata": {"name": "rc"}, "overhead": {"podFixed": {"cpu": "1"}},
             "scheduling": {"nodeSelector": {"a": "b"}}});
-        let objects = testing::objects(vec![("node.k8s.io", "runtimeclasses", "", class)]);
+        let objects = testing::fake_reader(vec![("node.k8s.io", "runtimeclasses", "", class)]);
         testing::admit(&RuntimeClass, &objects, known::pods(), testing::pod(spec))
     }
 

@@ -9,7 +9,7 @@ use kontiki_api::{ApiError, names};
 use kontiki_auth::serviceaccount::token_request::POD_TOKEN_SECONDS;
 use serde_json::{Value, json};
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append};
+use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append_to_list};
 
 mod secrets;
 
@@ -82,7 +82,7 @@ impl AdmissionPlugin for ServiceAccount {
         if request.subresource.is_empty() && is_mirror_pod(pod) {
             return check_mirror_pod(pod).map_err(|why| request.forbidden(why));
         }
-        let uses = secrets::uses(pod, request.subresource);
+        let uses = secrets::secret_uses(pod, request.subresource);
         if uses.is_empty() {
             return Ok(());
         }
@@ -90,7 +90,8 @@ impl AdmissionPlugin for ServiceAccount {
         let account = cx
             .objects
             .get("", "serviceaccounts", request.namespace, name);
-        let refusal = account.and_then(|account| secrets::refusal(&uses, &account));
+        let refusal =
+            account.and_then(|account| secrets::disallowed_reference_error(&uses, &account));
         refusal.map_or(Ok(()), |why| Err(request.forbidden(why)))
     }
 }
@@ -141,7 +142,7 @@ fn mount_token(pod: &mut Value) {
                 continue;
             }
             is_mounted = true;
-            append(
+            append_to_list(
                 container,
                 &[],
                 "volumeMounts",
@@ -158,7 +159,7 @@ fn mount_token(pod: &mut Value) {
         {"downwardAPI": {"items": [{"path": "namespace",
             "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
     ]});
-    append(
+    append_to_list(
         pod,
         &["spec"],
         "volumes",
@@ -180,7 +181,7 @@ mod tests {
             account["metadata"] = json!({"name": name});
             ("", "serviceaccounts", "ns", account)
         };
-        let objects = testing::objects(vec![
+        let objects = testing::fake_reader(vec![
             account("default", json!({"imagePullSecrets": [{"name": "i"}]})),
             account("quiet", json!({"automountServiceAccountToken": false})),
         ]);
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pod_decides_before_its_account_whether_the_token_is_mounted() {
+    fn automount_of_the_pod_overrides_that_of_its_account() {
         let quiet = admit(json!({"serviceAccountName": "quiet"})).expect("admitted");
         assert!(quiet["spec"].get("volumes").is_none());
         let spec = json!({"serviceAccountName": "quiet", "automountServiceAccountToken": true});
@@ -242,7 +243,7 @@ mod tests {
             ),
             (projected(json!({"configMap": {"name": "c"}})), None),
         ];
-        let objects = testing::objects(Vec::new());
+        let objects = testing::fake_reader(Vec::new());
         let (options, user) = (WriteOptions::default(), UserInfo::default());
         for (spec, refusal) in cases {
             let expected =
@@ -253,7 +254,7 @@ mod tests {
                 let admitted =
                     testing::admit(&ServiceAccount, &objects, known::pods(), pod.clone());
                 assert_eq!(admitted.err().map(|e| e.to_string()), expected);
-                let request = testing::create(known::pods(), pod, &options, &user);
+                let request = testing::create_request(known::pods(), pod, &options, &user);
                 let validated =
                     testing::validate(&ServiceAccount, &request, &mut testing::context(&objects));
                 assert_eq!(validated.err(), expected);
@@ -267,11 +268,11 @@ mod tests {
             let annotations = json!({"kubernetes.io/enforce-mountable-secrets": enforces});
             let account = json!({"metadata": {"name": "a", "annotations": annotations},
                 "secrets": [{"name": "own"}], "imagePullSecrets": [{"name": "pull"}]});
-            let objects = testing::objects(vec![("", "serviceaccounts", "ns", account)]);
+            let objects = testing::fake_reader(vec![("", "serviceaccounts", "ns", account)]);
             let mut pod = testing::pod(spec.clone());
             pod["spec"]["serviceAccountName"] = "a".into();
             let (options, user) = (WriteOptions::default(), UserInfo::default());
-            let mut request = testing::create(known::pods(), pod, &options, &user);
+            let mut request = testing::create_request(known::pods(), pod, &options, &user);
             request.subresource = subresource;
             testing::validate(&ServiceAccount, &request, &mut testing::context(&objects))
         };

@@ -52,7 +52,7 @@ pub(super) mod testing {
         subresource: &str,
         new: &Value,
         old: Option<&Value>,
-        right: (&str, &str),
+        permission: (&str, &str),
     ) -> Result<(), String> {
         let resource = catalogue::by_name(GROUP, "v1", "certificatesigningrequests");
         let (options, user) = (WriteOptions::default(), UserInfo::default());
@@ -60,7 +60,7 @@ pub(super) mod testing {
             subresource,
             name: "c",
             old_object: old,
-            ..testing::create(
+            ..testing::create_request(
                 resource.expect("in the catalogue"),
                 new.clone(),
                 &options,
@@ -71,8 +71,8 @@ pub(super) mod testing {
             request.operation = Operation::Update;
         }
         let is_authorized =
-            |a: &Attributes<'_>| (a.verb, a.name) == right && a.resource == "signers";
-        let objects = testing::objects(Vec::new());
+            |a: &Attributes<'_>| (a.verb, a.name) == permission && a.resource == "signers";
+        let objects = testing::fake_reader(Vec::new());
         let mut cx = AdmissionContext {
             is_authorized: &is_authorized,
             ..testing::context(&objects)

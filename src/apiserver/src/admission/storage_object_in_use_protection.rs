@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use kontiki_api::ApiError;
 use kontiki_api::object::list;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append};
+use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append_to_list};
 
 pub(super) struct StorageObjectInUseProtection;
 
@@ -45,7 +45,7 @@ impl AdmissionPlugin for StorageObjectInUseProtection {
                 .iter()
                 .any(|f| f == finalizer)
             {
-                append(object, &["metadata"], "finalizers", finalizer.into());
+                append_to_list(object, &["metadata"], "finalizers", finalizer.into());
             }
         }
         Ok(())
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn storage_objects_get_their_finalizer() {
-        let objects = testing::objects(Vec::new());
+        let objects = testing::fake_reader(Vec::new());
         for (group, plural, finalizer) in [
             ("", "persistentvolumes", "kubernetes.io/pv-protection"),
             ("", "persistentvolumeclaims", "kubernetes.io/pvc-protection"),

@@ -7,7 +7,7 @@ use kontiki_api::object::{list, text};
 use kontiki_api::taints::{NO_SCHEDULE, NOT_READY};
 use serde_json::json;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append};
+use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append_to_list};
 
 pub(super) struct TaintNodesByCondition;
 
@@ -32,7 +32,7 @@ impl AdmissionPlugin for TaintNodesByCondition {
             taints.any(|t| text(t, &["key"]) == NOT_READY && text(t, &["effect"]) == NO_SCHEDULE);
         if !is_tainted {
             let taint = json!({"key": NOT_READY, "effect": NO_SCHEDULE});
-            append(node, &["spec"], "taints", taint);
+            append_to_list(node, &["spec"], "taints", taint);
         }
         Ok(())
     }
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn a_new_node_has_the_taint_once() {
-        let objects = testing::objects(Vec::new());
+        let objects = testing::fake_reader(Vec::new());
         let admit = |node| testing::admit(&TaintNodesByCondition, &objects, known::nodes(), node);
         let node = admit(json!({})).expect("admitted");
         let node = admit(node).expect("admitted");

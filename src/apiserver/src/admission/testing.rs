@@ -24,11 +24,11 @@ use kontiki_api::FakeObjectReader;
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
 
 /// A fake [`KindVersions`]: Events are served under two groups; every other kind has one version.
-pub(super) struct Versions;
+pub(super) struct FakeKindVersions;
 
 #[async_trait]
-impl KindVersions for Versions {
-    fn equivalents(&self, resource: &Resource) -> Vec<&'static Resource> {
+impl KindVersions for FakeKindVersions {
+    fn equivalent_resources(&self, resource: &Resource) -> Vec<&'static Resource> {
         let events = catalogue::by_name("events.k8s.io", "v1", resource.plural);
         events.into_iter().collect()
     }
@@ -57,16 +57,16 @@ impl KindVersions for Versions {
         merge_configuration(schema.ok_or("no schema")?, object, configuration)
     }
 
-    fn check_body(&self, body: Value, _: (&str, &str, &str)) -> Result<Value, String> {
+    fn check_subresource_body(&self, body: Value, _: (&str, &str, &str)) -> Result<Value, String> {
         Ok(body)
     }
 }
 
 /// A fake dialer that cannot reach any pod.
-struct NoPods;
+struct UnreachableDialer;
 
 #[async_trait]
-impl EndpointDialer for NoPods {
+impl EndpointDialer for UnreachableDialer {
     async fn dial(&self, _: &ServiceEndpoint) -> Result<Box<dyn Stream>, String> {
         Err("there is no network".into())
     }
@@ -75,7 +75,7 @@ impl EndpointDialer for NoPods {
 /// All plugins, without webhooks.
 pub(super) fn chain() -> AdmissionChain {
     let client = WebhookClient {
-        pods: Arc::new(NoPods),
+        dialer: Arc::new(UnreachableDialer),
         tasks: Tasks::default(),
         metrics: WebhookMetrics::new(&Metrics::default()),
     };
@@ -88,7 +88,7 @@ pub(super) fn chain() -> AdmissionChain {
 }
 
 /// Objects of the cluster: group, plural name, namespace and object.
-pub(super) fn objects(all: Vec<(&'static str, &'static str, &str, Value)>) -> FakeObjectReader {
+pub(super) fn fake_reader(all: Vec<(&'static str, &'static str, &str, Value)>) -> FakeObjectReader {
     let with_namespace = |(group, plural, namespace, mut object): (_, _, &str, Value)| {
         if !namespace.is_empty() {
             object["metadata"]["namespace"] = namespace.into();
@@ -115,7 +115,7 @@ pub(super) fn context(objects: &dyn ObjectReader) -> AdmissionContext<'_> {
         namespaces: Box::leak(Box::new(Namespaces(objects))),
         rbac: &RBAC,
         is_authorized: &|_| false,
-        kinds: &Versions,
+        kind_versions: &FakeKindVersions,
         now: jiff::Timestamp::UNIX_EPOCH,
         deadline: tokio::time::Instant::now() + std::time::Duration::from_secs(60),
         reinvocation: Reinvocation::default(),
@@ -124,7 +124,7 @@ pub(super) fn context(objects: &dyn ObjectReader) -> AdmissionContext<'_> {
 }
 
 /// The creation of an object named `x` in the namespace `ns`.
-pub(super) fn create<'a>(
+pub(super) fn create_request<'a>(
     resource: &'static Resource,
     object: Value,
     options: &'a WriteOptions,
@@ -151,11 +151,11 @@ pub(super) fn admit(
     resource: &'static Resource,
     object: Value,
 ) -> Result<Value, ApiError> {
-    write(plugin, objects, resource, object, None)
+    admit_write(plugin, objects, resource, object, None)
 }
 
 /// Like [`admit`], but for an update of `old`.
-pub(super) fn write(
+pub(super) fn admit_write(
     plugin: &dyn AdmissionPlugin,
     objects: &dyn ObjectReader,
     resource: &'static Resource,
@@ -163,7 +163,7 @@ pub(super) fn write(
     old: Option<&Value>,
 ) -> Result<Value, ApiError> {
     let (options, user) = (WriteOptions::default(), UserInfo::default());
-    let mut request = create(resource, object, &options, &user);
+    let mut request = create_request(resource, object, &options, &user);
     if old.is_some() {
         request.operation = Operation::Update;
         request.old_object = old;

@@ -12,7 +12,9 @@ use kontiki_api::{ApiError, Cause, Reason, Resource};
 use kontiki_registry::{PolicyDecision, PolicyRefusal};
 use serde_json::json;
 
-use super::policy::{AdmissionPolicies, ConfigurationError, Invocation, RequestView, invocations};
+use super::policy::{
+    AdmissionPolicies, ConfigurationError, Invocation, RequestView, matching_invocations,
+};
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
 /// The annotation of the audit log with the failures of bindings that have the action `Audit`.
@@ -41,7 +43,7 @@ impl AdmissionPlugin for ValidatingAdmissionPolicy {
         request: &AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let found = invocations(&self.policies.validating, request, cx);
+        let found = matching_invocations(&self.policies.validating, request, cx);
         if found.is_empty() {
             return Ok(());
         }
@@ -50,12 +52,12 @@ impl AdmissionPlugin for ValidatingAdmissionPolicy {
         for invocation in found.iter().flatten() {
             if view_of(&views, invocation.resource).is_none() {
                 let mut view = RequestView::new(invocation, request, cx);
-                view.review.convert(cx.kinds).await?;
+                view.review.convert_by_webhook(cx.kind_versions).await?;
                 views.push((invocation.resource, view));
             }
         }
         // `compute` keeps a slow expression from blocking other requests.
-        kontiki_base::compute(|| decide(found, &views, request, cx))
+        kontiki_base::run_cpu_bound(|| evaluate_policies(found, &views, request, cx))
     }
 }
 
@@ -70,7 +72,7 @@ fn view_of<'a, 'r>(views: &'a Views<'r>, resource: &Resource) -> Option<&'a Requ
 }
 
 /// Evaluates the policies, and returns the error of the first one that denies the request.
-fn decide(
+fn evaluate_policies(
     found: Vec<Result<Invocation, ConfigurationError>>,
     views: &Views<'_>,
     request: &AdmissionRequest<'_>,
@@ -84,7 +86,7 @@ fn decide(
             Err(e) => {
                 let binding = e.binding.as_ref().map(|b| b.name.as_str());
                 refusal.get_or_insert_with(|| {
-                    refused(request, &e.policy.name, binding, &e.message, "")
+                    denial_error(request, &e.policy.name, binding, &e.message, "")
                 });
                 continue;
             }
@@ -102,20 +104,20 @@ fn decide(
         for violation in refusals {
             let (policy, name) = (&policy.name, &binding.name);
             // `is_enforced` marks failures that reject the request whatever the binding's `validationActions` say.
-            if binding.warns && !violation.is_enforced {
+            if binding.warns && !violation.ignores_validation_actions {
                 let message = &violation.message;
                 cx.effects.warnings.push(format!("Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{name}': {message}"));
             }
-            if binding.audits && !violation.is_enforced {
+            if binding.audits && !violation.ignores_validation_actions {
                 let annotation = (
                     FAILURE_ANNOTATION.to_owned(),
-                    failure(&invocation, &violation),
+                    failure_annotation(&invocation, &violation),
                 );
                 cx.effects.audit_annotations.push(annotation);
             }
-            if binding.denies || violation.is_enforced {
+            if binding.denies || violation.ignores_validation_actions {
                 refusal.get_or_insert_with(|| {
-                    refused(
+                    denial_error(
                         request,
                         policy,
                         Some(name),
@@ -152,7 +154,7 @@ impl Annotations {
 }
 
 /// The value of [`FAILURE_ANNOTATION`].
-fn failure(invocation: &Invocation, refusal: &PolicyRefusal) -> String {
+fn failure_annotation(invocation: &Invocation, refusal: &PolicyRefusal) -> String {
     let Invocation {
         policy, binding, ..
     } = invocation;
@@ -163,7 +165,7 @@ fn failure(invocation: &Invocation, refusal: &PolicyRefusal) -> String {
     json!([failure]).to_string()
 }
 
-fn refused(
+fn denial_error(
     request: &AdmissionRequest<'_>,
     policy: &str,
     binding: Option<&str>,

@@ -43,7 +43,7 @@ impl AdmissionPlugin for ValidatingAdmissionWebhook {
                 resource,
                 client: &self.client,
                 objects: cx.objects,
-                kinds: cx.kinds,
+                kinds: cx.kind_versions,
                 deadline: cx.deadline,
             }));
         }
@@ -55,7 +55,7 @@ impl AdmissionPlugin for ValidatingAdmissionWebhook {
             let running = batch.iter().map(|call| call.run(request, false).boxed());
             let running: Vec<BoxFuture<'_, _>> = running.collect();
             for (outcome, key) in join_all(running).await.into_iter().zip(keys.by_ref()) {
-                if let Err(e) = outcome.apply(&mut cx.effects, &key) {
+                if let Err(e) = outcome.record_effects(&mut cx.effects, &key) {
                     refusal.get_or_insert(e);
                 }
             }

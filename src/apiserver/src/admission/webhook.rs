@@ -14,20 +14,20 @@ use parking_lot::RwLock;
 use super::AdmissionRequest;
 use crate::cache::{CacheFollower, Entry};
 
-mod answer;
 mod call;
 mod compiled;
 mod criteria;
 mod kind_versions;
 mod matching;
+mod response;
 mod review;
 mod rules;
 
 pub(super) use call::WebhookCall;
 use compiled::Webhook;
-pub(super) use criteria::{MatchCriteria, read_selector, selects};
+pub(super) use criteria::{MatchCriteria, parse_selector, selects};
 pub(crate) use kind_versions::KindVersions;
-pub(super) use matching::{authorization_check, decide, matched_resource};
+pub(super) use matching::{matched_resource, request_resource_check, run_authorization_check};
 pub(super) use review::ReviewRequest;
 
 /// The group of the configurations.
@@ -62,7 +62,7 @@ impl Webhooks {
         }
     }
 
-    fn list_again(&mut self) {
+    fn rebuild_call_order(&mut self) {
         self.all = self.by_configuration.values().flatten().cloned().collect();
     }
 }
@@ -86,7 +86,7 @@ impl WebhookList {
 impl WebhookConfigurations {
     /// Returns the callback with which the resource's watch cache updates the webhooks, or `None` if the resource holds no webhook
     /// configurations.
-    pub(crate) fn follower(
+    pub(crate) fn cache_follower(
         self: &Arc<Self>,
         group: &str,
         plural: &str,
@@ -126,16 +126,16 @@ impl ConfigurationFollower {
 }
 
 impl CacheFollower for ConfigurationFollower {
-    fn replaced(&self, entries: &mut dyn Iterator<Item = &Entry>) {
+    fn on_reload(&self, entries: &mut dyn Iterator<Item = &Entry>) {
         let mut webhooks = Webhooks::default();
         entries.for_each(|entry| webhooks.set(&entry.name, Some(entry)));
-        webhooks.list_again();
+        webhooks.rebuild_call_order();
         *self.list().0.write() = webhooks;
     }
 
-    fn changed(&self, name: &str, new: Option<&Entry>) {
+    fn on_change(&self, name: &str, new: Option<&Entry>) {
         let mut webhooks = self.list().0.write();
         webhooks.set(name, new);
-        webhooks.list_again();
+        webhooks.rebuild_call_order();
     }
 }

@@ -17,9 +17,9 @@ use kontiki_reconcile::{Action, CallError, Reconciler, run};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{Aggregator, ExtensionRequest, own_user};
+use super::{Aggregator, ExtensionRequest, aggregator_user};
 use crate::api_services::{ApiService, GROUP, ServerReference};
-use crate::engine::{MANAGER, Part, RequestContext, Target};
+use crate::engine::{MANAGER, RequestContext, Target, WritablePart};
 use crate::options::WriteOptions;
 
 /// The number of concurrent checks, so that a server that hangs does not delay the others for long.
@@ -42,7 +42,7 @@ struct Availability {
 }
 
 impl Availability {
-    fn missing(reason: &'static str, message: String) -> Availability {
+    fn unavailable(reason: &'static str, message: String) -> Availability {
         Availability {
             status: "False",
             reason,
@@ -60,7 +60,10 @@ impl Availability {
 }
 
 /// Returns the reason why a server is unreachable according to its Service and EndpointSlices, if there is one.
-fn plan(objects: &dyn ObjectReader, server: &ServerReference) -> Option<Availability> {
+fn check_service_and_endpoints(
+    objects: &dyn ObjectReader,
+    server: &ServerReference,
+) -> Option<Availability> {
     let ServerReference {
         namespace,
         name,
@@ -69,7 +72,7 @@ fn plan(objects: &dyn ObjectReader, server: &ServerReference) -> Option<Availabi
     } = server;
     let Some(service) = objects.get("", "services", namespace, name) else {
         let message = format!("service/{name} in {namespace:?} is not present");
-        return Some(Availability::missing("ServiceNotFound", message));
+        return Some(Availability::unavailable("ServiceNotFound", message));
     };
     // Services of other types may point outside the cluster, and have no endpoints to check.
     if text(&service, &["spec", "type"]) != "ClusterIP" {
@@ -78,11 +81,11 @@ fn plan(objects: &dyn ObjectReader, server: &ServerReference) -> Option<Availabi
     let mut ports = list(&service, &["spec", "ports"]).iter();
     let Some(port) = ports.find(|p| int(p, &["port"]) == Some(*port)) else {
         let message = format!("service/{name} in {namespace:?} is not listening on port {port}");
-        return Some(Availability::missing("ServicePortError", message));
+        return Some(Availability::unavailable("ServicePortError", message));
     };
     let port_name = text(port, &["name"]);
     let (mut has_slice, mut has_endpoint) = (false, false);
-    objects.each_in_namespace(
+    objects.for_each_in_namespace(
         "discovery.k8s.io",
         "endpointslices",
         namespace,
@@ -103,12 +106,12 @@ fn plan(objects: &dyn ObjectReader, server: &ServerReference) -> Option<Availabi
     );
     if !has_slice {
         let message = format!("cannot find endpointslices for service/{name} in {namespace:?}");
-        return Some(Availability::missing("EndpointsNotFound", message));
+        return Some(Availability::unavailable("EndpointsNotFound", message));
     }
     let message = format!(
         "endpointslices for service/{name} in {namespace:?} have no addresses with port name {port_name:?}"
     );
-    (!has_endpoint).then(|| Availability::missing("MissingEndpoints", message))
+    (!has_endpoint).then(|| Availability::unavailable("MissingEndpoints", message))
 }
 
 /// Returns the status with this condition set, or `None` if it is unchanged.
@@ -152,16 +155,23 @@ pub(super) fn start(aggregator: &Arc<Aggregator>) {
         aggregator: aggregator.clone(),
         backoffs: Mutex::default(),
     };
-    run(tasks, &services.checks, WORKERS, Arc::new(controller));
+    run(
+        tasks,
+        &services.availability_queue,
+        WORKERS,
+        Arc::new(controller),
+    );
     let (aggregator, token) = (aggregator.clone(), tasks.token().clone());
     let mut leadership = aggregator.engine.store().leadership();
     tasks.spawn_transient("apiservice leadership", async move {
         loop {
             // A new leader does not know when the servers were checked.
-            if leadership.borrow_and_update().leads {
+            if leadership.borrow_and_update().is_leader {
                 let services = aggregator.engine.kinds().api_services();
                 for extension in services.extensions() {
-                    services.checks.add(extension.service.name.to_string());
+                    services
+                        .availability_queue
+                        .add(extension.service.name.to_string());
                 }
             }
             tokio::select! {
@@ -181,25 +191,25 @@ impl Reconciler<String> for AvailabilityController {
     async fn reconcile(&self, name: &String) -> Result<Action, CallError> {
         let engine = &self.aggregator.engine;
         let service = engine.kinds().api_services().get(name);
-        let leads = engine.store().leadership().borrow().leads;
+        let leads = engine.store().leadership().borrow().is_leader;
         let Some(service) = service.filter(|_| leads) else {
             self.backoffs.lock().remove(name);
             return Ok(Action::AwaitChange);
         };
         let Some(server) = &service.server else {
             let message = "Local APIServices are always available";
-            self.write(name, &Availability::available("Local", message))
+            self.write_condition(name, &Availability::available("Local", message))
                 .await?;
             return Ok(Action::AwaitChange);
         };
-        let availability = match plan(&**engine, server) {
+        let availability = match check_service_and_endpoints(&**engine, server) {
             Some(missing) => missing,
-            None => match self.check(&service, server).await {
+            None => match self.probe_discovery(&service, server).await {
                 Ok(()) => Availability::available("Passed", "all checks passed"),
-                Err(why) => Availability::missing("FailedDiscoveryCheck", why),
+                Err(why) => Availability::unavailable("FailedDiscoveryCheck", why),
             },
         };
-        self.write(name, &availability).await?;
+        self.write_condition(name, &availability).await?;
         if availability.reason == "FailedDiscoveryCheck" {
             // No watch event reports a recovery, so the check is retried with backoff.
             let mut backoffs = self.backoffs.lock();
@@ -214,15 +224,19 @@ impl Reconciler<String> for AvailabilityController {
 
 impl AvailabilityController {
     /// Requests the discovery document of the group version, which every extension server must serve.
-    async fn check(&self, service: &ApiService, server: &ServerReference) -> Result<(), String> {
+    async fn probe_discovery(
+        &self,
+        service: &ApiService,
+        server: &ServerReference,
+    ) -> Result<(), String> {
         let url = url(&*self.aggregator.engine, service, server);
-        let (user, path) = (own_user(), service.path());
+        let (user, path) = (aggregator_user(), service.path());
         let attempt = || async {
             let call = ExtensionRequest {
-                time_max: CHECK_TIME_MAX,
+                timeout: CHECK_TIME_MAX,
                 ..ExtensionRequest::get(&user, &path)
             };
-            let why = match self.aggregator.call(service, call).await {
+            let why = match self.aggregator.send_buffered(service, call).await {
                 Ok((status, _)) if status.is_success() => return Ok(()),
                 Ok((status, _)) => format!("bad status from {url}: {}", status.as_u16()),
                 Err(why) => format!("Get {url:?}: {why}"),
@@ -232,9 +246,9 @@ impl AvailabilityController {
         let mut result = attempt().await;
         if result.is_err() {
             // Some endpoints of the Service may be dead, so try several.
-            let mut others: FuturesUnordered<_> = (1..ATTEMPTS).map(|_| attempt()).collect();
+            let mut retries: FuturesUnordered<_> = (1..ATTEMPTS).map(|_| attempt()).collect();
             while result.is_err()
-                && let Some(next) = others.next().await
+                && let Some(next) = retries.next().await
             {
                 result = next;
             }
@@ -243,9 +257,9 @@ impl AvailabilityController {
     }
 
     /// Writes the condition if it has changed.
-    async fn write(&self, name: &str, new: &Availability) -> Result<(), CallError> {
+    async fn write_condition(&self, name: &str, new: &Availability) -> Result<(), CallError> {
         let engine = &self.aggregator.engine;
-        let kind = engine.kinds().stored(GROUP, "apiservices");
+        let kind = engine.kinds().storage_kind(GROUP, "apiservices");
         let kind = kind.expect("the resource is in the catalogue");
         let Some(entry) = kind.cache.get("", name) else {
             return Ok(());
@@ -261,14 +275,14 @@ impl AvailabilityController {
             namespace: "",
             name,
         };
-        let user = UserInfo::server();
+        let user = UserInfo::api_server();
         let options = WriteOptions {
             field_manager: MANAGER.into(),
             skips_webhooks: true,
             ..WriteOptions::default()
         };
         let call = RequestContext::new(&user, options);
-        match Box::pin(engine.update(target, Part::Status, object, &call)).await {
+        match Box::pin(engine.update(target, WritablePart::Status, object, &call)).await {
             Ok(_) => {
                 let Availability {
                     status,
@@ -316,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_parts_of_the_service_are_named() {
+    fn a_missing_service_port_or_endpoint_has_its_own_reason() {
         let server = |port| ServerReference {
             namespace: "a".into(),
             name: "s".into(),
@@ -333,7 +347,8 @@ mod tests {
         };
         let reason = |objects: &[(&'static str, &'static str, &Value)], port| {
             let objects = objects.iter().map(|(g, r, o)| (*g, *r, (*o).clone()));
-            plan(&FakeObjectReader(objects.collect()), &server(port)).map(|a| a.reason)
+            check_service_and_endpoints(&FakeObjectReader(objects.collect()), &server(port))
+                .map(|a| a.reason)
         };
         let service = ("", "services", &service);
         let slices = ("discovery.k8s.io", "endpointslices");
@@ -347,8 +362,8 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_a_condition_is_that_of_its_last_change() {
-        let missing = |why: &str| Availability::missing("ServiceNotFound", why.into());
+    fn the_transition_time_changes_only_with_the_status() {
+        let missing = |why: &str| Availability::unavailable("ServiceNotFound", why.into());
         let first = with_condition(&json!({}), &missing("a"), "1").expect("it is new");
         assert_eq!(with_condition(&first, &missing("a"), "2"), None);
         let other = with_condition(&first, &missing("b"), "2").expect("it has changed");

@@ -34,7 +34,7 @@ use crate::service_endpoints::{self, ConnectionTasks, EndpointDialer, Stream};
 /// The timeout for connecting, including the TLS handshake.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of idle connections in the pool.
-const IDLE_MAX: usize = 8;
+const IDLE_CONNECTIONS_MAX: usize = 8;
 /// Idle connections are closed after this time, because the peer may have died without closing them.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -57,9 +57,9 @@ impl ExtensionClient {
         server: &ServerReference,
     ) -> Result<ExtensionClient, String> {
         let tls = tls_config(server, &aggregator.certificate)?;
-        let connector = Connector(Arc::new(Route {
+        let connector = Connector(Arc::new(ConnectorConfig {
             engine: aggregator.engine.clone(),
-            pods: aggregator.pods.clone(),
+            dialer: aggregator.dialer.clone(),
             tls: TlsConnector::from(Arc::new(tls)),
             server: server.clone(),
         }));
@@ -72,7 +72,7 @@ impl ExtensionClient {
             http: Client::builder(connections)
                 .pool_timer(TokioTimer::new())
                 .pool_idle_timeout(IDLE_TIME_MAX)
-                .pool_max_idle_per_host(IDLE_MAX)
+                .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
                 .build(connector),
         })
     }
@@ -91,7 +91,7 @@ impl ExtensionClient {
         request: Request<RequestBody>,
     ) -> Result<Response<Incoming>, String> {
         let response = self.http.request(request).await;
-        response.map_err(|e| text_of(&e))
+        response.map_err(|e| error_text(&e))
     }
 }
 
@@ -114,7 +114,7 @@ fn tls_config(
         crate::tls::client(&String::from_utf8_lossy(&ca), &alpn)
     };
     let mut config = config.map_err(|e| {
-        let why = kontiki_base::chain(&e);
+        let why = kontiki_base::error_chain(&e);
         format!("unable to load root certificates: {why}")
     })?;
     config.client_auth_cert_resolver = Arc::new(certificate.clone());
@@ -122,29 +122,29 @@ fn tls_config(
 }
 
 /// Formats an error with the wording of upstream's client.
-fn text_of(e: &ClientError) -> String {
+fn error_text(e: &ClientError) -> String {
     let source = std::error::Error::source(e);
-    source.map_or_else(|| e.to_string(), kontiki_base::chain)
+    source.map_or_else(|| e.to_string(), kontiki_base::error_chain)
 }
 
 /// Connects to the extension server.
 #[derive(Clone)]
-struct Connector(Arc<Route>);
+struct Connector(Arc<ConnectorConfig>);
 
-struct Route {
+struct ConnectorConfig {
     engine: Arc<Engine>,
-    pods: Arc<dyn EndpointDialer>,
+    dialer: Arc<dyn EndpointDialer>,
     tls: TlsConnector,
     server: ServerReference,
 }
 
-impl Route {
+impl ConnectorConfig {
     async fn connect(&self) -> Result<TokioIo<TlsConnection>, String> {
         let service = (&*self.server.namespace, &*self.server.name);
         let endpoint = service_endpoints::resolve(&*self.engine, service, self.server.port)?;
         let (host, port) = (&endpoint.host, endpoint.port);
         let connect = async {
-            let stream = self.pods.dial(&endpoint).await;
+            let stream = self.dialer.dial(&endpoint).await;
             let stream = stream.map_err(|e| format!("dial tcp {host}:{port}: {e}"))?;
             let name = ServerName::try_from(dns_name(&self.server)).map_err(|e| e.to_string())?;
             let stream = self.tls.connect(name, stream).await;

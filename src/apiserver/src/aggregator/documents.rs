@@ -16,7 +16,7 @@ use kontiki_schema::openapi::AggregatedApiDocument;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::{Aggregator, DISCOVERY_TIME_MAX, ExtensionRequest, own_user};
+use super::{Aggregator, DISCOVERY_TIME_MAX, ExtensionRequest, aggregator_user};
 use crate::api_services::{ApiService, ExtensionDocuments, aggregated_resources};
 
 /// The number of concurrent fetches, so that a server that hangs does not delay the others for long.
@@ -36,7 +36,7 @@ struct DocumentController {
 
 /// Starts the controller.
 pub(super) fn start(aggregator: &Arc<Aggregator>) {
-    let queue = &aggregator.engine.kinds().api_services().refreshes;
+    let queue = &aggregator.engine.kinds().api_services().document_queue;
     let controller = DocumentController {
         aggregator: aggregator.clone(),
         backoffs: Mutex::default(),
@@ -70,7 +70,7 @@ impl Reconciler<String> for DocumentController {
             services.set_documents(&service, ExtensionDocuments::default());
             return Ok(Action::AwaitChange);
         }
-        match self.read(&service).await {
+        match self.fetch_documents(&service).await {
             Ok(documents) => {
                 services.set_documents(&service, documents);
                 self.backoffs.lock().remove(name);
@@ -93,19 +93,23 @@ impl Reconciler<String> for DocumentController {
 }
 
 impl DocumentController {
-    async fn read(&self, service: &ApiService) -> Result<ExtensionDocuments, String> {
+    async fn fetch_documents(&self, service: &ApiService) -> Result<ExtensionDocuments, String> {
         let path = service.path();
-        let found = self.get(service, &own_user(), &path).await?;
-        let found = found.ok_or_else(|| format!("{path} is not found"))?;
-        let resources = list(&found, &["resources"]);
+        let resource_list = self.fetch_json(service, &aggregator_user(), &path).await?;
+        let resource_list = resource_list.ok_or_else(|| format!("{path} is not found"))?;
+        let resources = list(&resource_list, &["resources"]);
         if resources.len() > RESOURCES_MAX {
             return Err(format!("{path} has more than {RESOURCES_MAX} resources"));
         }
         let resources = aggregated_resources(resources)?;
         // A missing OpenAPI document must not fail discovery: old servers do not serve both v2 and v3.
-        let index = self.get(service, &openapi_user(), "/openapi/v3").await;
+        let index = self
+            .fetch_json(service, &openapi_user(), "/openapi/v3")
+            .await;
         let index = index.ok().flatten().unwrap_or_default();
-        let schemas = self.get(service, &openapi_user(), "/openapi/v2").await;
+        let schemas = self
+            .fetch_json(service, &openapi_user(), "/openapi/v2")
+            .await;
         let schemas = schemas.ok().flatten();
         let schemas = schemas.map(|s| Arc::new(AggregatedApiDocument::new(s, &format!("{path}/"))));
         let url = text(
@@ -121,20 +125,20 @@ impl DocumentController {
     }
 
     /// Reads a document; `None` if the server does not have it.
-    async fn get(
+    async fn fetch_json(
         &self,
         service: &ApiService,
         user: &UserInfo,
         path: &str,
     ) -> Result<Option<Value>, String> {
         let call = ExtensionRequest {
-            time_max: DISCOVERY_TIME_MAX,
+            timeout: DISCOVERY_TIME_MAX,
             ..ExtensionRequest::get(user, path)
         };
-        match self.aggregator.call(service, call).await? {
+        match self.aggregator.send_buffered(service, call).await? {
             (status, _) if status.as_u16() == 404 => Ok(None),
             (status, body) if status.is_success() => {
-                let document = kontiki_base::compute(|| serde_json::from_slice(&body));
+                let document = kontiki_base::run_cpu_bound(|| serde_json::from_slice(&body));
                 let document = document.map_err(|e| format!("{path} is no JSON: {e}"))?;
                 Ok(Some(document))
             }

@@ -32,7 +32,7 @@ pub(super) fn remove_connection_headers(headers: &mut HeaderMap) {
 ///
 /// # Errors
 /// A part of the identity is not valid in a header. Omitting it could change the user's permissions.
-pub(super) fn set(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String> {
+pub(super) fn set_user_headers(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String> {
     // For many servers, such as those behind WSGI, "_" and "-" are the same.
     let is_identity = |name: &&HeaderName| name.as_str().replace('_', "-").starts_with(PREFIX);
     let sent: Vec<HeaderName> = headers.keys().filter(is_identity).cloned().collect();
@@ -51,7 +51,7 @@ pub(super) fn set(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String
         headers.append(GROUP, value(group)?);
     }
     for (key, values) in &user.extra {
-        let name = format!("{EXTRA_PREFIX}{}", escaped(key));
+        let name = format!("{EXTRA_PREFIX}{}", percent_encode_header_name(key));
         let name: HeaderName = name
             .parse()
             .map_err(|_| format!("{key:?} cannot be in a header"))?;
@@ -63,7 +63,7 @@ pub(super) fn set(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String
 }
 
 /// Percent-encodes the characters that are not allowed in a header name.
-fn escaped(key: &str) -> String {
+fn percent_encode_header_name(key: &str) -> String {
     let mut out = String::new();
     for byte in key.bytes() {
         if byte.is_ascii_alphanumeric() || b"!#$&'*+-.^_`|~".contains(&byte) {
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_cannot_name_themselves() {
+    fn identity_headers_from_the_client_are_replaced() {
         let mut headers = HeaderMap::new();
         let sent = [
             ("x-remote-user", "admin"),
@@ -101,7 +101,7 @@ mod tests {
             ..UserInfo::default()
         };
         remove_connection_headers(&mut headers);
-        set(&mut headers, &user).expect("a valid user");
+        set_user_headers(&mut headers, &user).expect("a valid user");
         assert_eq!(headers["x-remote-user"], "jane");
         let groups: Vec<_> = headers.get_all("x-remote-group").iter().collect();
         assert_eq!(groups, ["a", "b"]);
@@ -115,6 +115,6 @@ mod tests {
         assert!(others.iter().all(|name| !headers.contains_key(*name)));
         assert!(headers.contains_key("upgrade"));
         user.groups.push("a\nx-remote-user: admin".into());
-        assert!(set(&mut headers, &user).is_err());
+        assert!(set_user_headers(&mut headers, &user).is_err());
     }
 }

@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use kontiki_api::{ApiError, UserInfo};
-use kontiki_pki::ca::FRONT_PROXY;
+use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use percent_encoding::percent_decode_str;
 
 use super::client::RequestBody;
@@ -38,7 +38,7 @@ impl Aggregator {
         }
         // A request with this server's own front-proxy certificate means that the Service points back to this server. Forwarding it would
         // cause a loop.
-        let is_from_self = user.name == FRONT_PROXY;
+        let is_from_self = user.name == FRONT_PROXY_COMMON_NAME;
         let Some(server) = service
             .server
             .as_ref()
@@ -53,15 +53,15 @@ impl Aggregator {
             }
         };
         let exchange = async {
-            let (request, upgrade) = forwarded(user, req)?;
+            let (request, upgrade) = build_forwarded_request(user, req)?;
             let (mut head, body) = request.into_parts();
             // The extensions contain the request's audit record, which is kept until an upgraded stream ends.
             let extensions = std::mem::take(&mut head.extensions);
             let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
             head.uri = client.uri(path)?;
-            let answer = client.send(Request::from_parts(head, body)).await?;
+            let response = client.send(Request::from_parts(head, body)).await?;
             // A client that follows the redirect could send its credentials to any address (CVE-2022-3172).
-            if answer.status().is_redirection() && answer.headers().contains_key(LOCATION) {
+            if response.status().is_redirection() && response.headers().contains_key(LOCATION) {
                 let why = "the backend attempted to redirect this request, which is not permitted";
                 return Ok(respond::text(StatusCode::BAD_GATEWAY, why));
             }
@@ -69,11 +69,11 @@ impl Aggregator {
                 &self.tasks,
                 upgrade,
                 extensions,
-                answer,
+                response,
             ))
         };
-        let answer: Result<_, String> = exchange.await;
-        answer.unwrap_or_else(|why| {
+        let response: Result<_, String> = exchange.await;
+        response.unwrap_or_else(|why| {
             let why = format!("error trying to reach service: {why}\n");
             respond::text(StatusCode::SERVICE_UNAVAILABLE, why)
         })
@@ -81,7 +81,7 @@ impl Aggregator {
 }
 
 /// Returns the request to send to the extension server, and the client's end of a connection upgrade.
-fn forwarded(
+fn build_forwarded_request(
     user: &UserInfo,
     mut req: Request<Incoming>,
 ) -> Result<(Request<RequestBody>, Option<OnUpgrade>), String> {
@@ -90,7 +90,7 @@ fn forwarded(
     let (mut head, body) = req.into_parts();
     identity::remove_connection_headers(&mut head.headers);
     let mut headers = streams::forwarded_headers(&head.headers, is_upgrade);
-    identity::set(&mut headers, user)?;
+    identity::set_user_headers(&mut headers, user)?;
     let body = if is_upgrade {
         Empty::new().map_err(|never| match never {}).boxed()
     } else {

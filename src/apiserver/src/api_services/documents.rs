@@ -33,7 +33,7 @@ impl Default for ExtensionDocuments {
 
 impl ExtensionDocuments {
     /// The version in aggregated discovery.
-    pub(crate) fn discovery(&self, version: &str) -> Value {
+    pub(crate) fn to_aggregated_discovery(&self, version: &str) -> Value {
         let freshness = if self.is_stale { "Stale" } else { "Current" };
         let mut out = json!({"version": version, "freshness": freshness});
         if !self.resources.is_empty() {

@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 use super::{ApiService, ApiServices, Extension, ExtensionDocuments, aggregated_resources};
 
 /// The group and version.
-pub(crate) const METRICS: (&str, &str) = ("metrics.k8s.io", "v1beta1");
+pub(crate) const METRICS_GROUP_VERSION: (&str, &str) = ("metrics.k8s.io", "v1beta1");
 /// The group and version priority, the same as in the APIService of metrics-server.
 const METRICS_PRIORITY: i64 = 100;
 
 /// The `APIResourceList`, as metrics-server has it.
 pub(crate) fn metrics_resources() -> Value {
     let resource = |name: &str, kind: &str, namespaced: bool| json!({"name": name, "singularName": "", "namespaced": namespaced, "kind": kind, "verbs": ["get", "list"]});
-    let (group, version) = METRICS;
+    let (group, version) = METRICS_GROUP_VERSION;
     json!({
         "kind": "APIResourceList", "apiVersion": "v1", "groupVersion": format!("{group}/{version}"),
         "resources": [resource("nodes", "NodeMetrics", false), resource("pods", "PodMetrics", true)],
@@ -24,7 +24,7 @@ pub(crate) fn metrics_resources() -> Value {
 impl ApiServices {
     /// The group version for discovery; `None` if another server serves it.
     pub(crate) fn built_in_metrics_api(&self) -> Option<Extension> {
-        let (group, version) = METRICS;
+        let (group, version) = METRICS_GROUP_VERSION;
         if self.extension(group, version).is_some() {
             return None;
         }
@@ -54,17 +54,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_server_takes_the_metrics_over() {
+    fn an_extension_server_replaces_the_built_in_metrics_api() {
         let services = ApiServices::default();
-        let own = services
+        let built_in = services
             .built_in_metrics_api()
             .expect("no extension server is registered");
         assert_eq!(
-            own.documents.resources[1]["responseKind"]["kind"],
+            built_in.documents.resources[1]["responseKind"]["kind"],
             "PodMetrics"
         );
         let set = |service: Value| {
-            let spec = json!({"group": METRICS.0, "version": METRICS.1, "service": service});
+            let spec = json!({"group": METRICS_GROUP_VERSION.0, "version": METRICS_GROUP_VERSION.1, "service": service});
             let object = json!({"metadata": {"name": "v1beta1.metrics.k8s.io"}, "spec": spec});
             services.set("v1beta1.metrics.k8s.io", Some(ApiService::parse(&object)));
         };

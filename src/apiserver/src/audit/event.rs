@@ -23,7 +23,7 @@ use crate::kind::Kind;
 /// The maximum size of the objects in one event. Larger ones are omitted, and the event is marked as truncated.
 const OBJECT_BYTES_MAX: usize = 10 << 20;
 /// Upstream's annotation for events whose objects were omitted.
-const TRUNCATED: &str = "audit.k8s.io/truncated";
+const TRUNCATED_ANNOTATION: &str = "audit.k8s.io/truncated";
 /// The maximum length of the user agent. Longer ones are truncated, as in upstream.
 const USER_AGENT_BYTES_MAX: usize = 1024;
 /// The maximum number of proxy addresses that are logged for a request.
@@ -43,7 +43,7 @@ pub(crate) struct RequestMetadata {
     pub(crate) user_agent: String,
     /// The requested object; `None` for non-resource paths.
     pub(crate) object: Option<ObjectReference>,
-    pub(crate) received: Timestamp,
+    pub(crate) received_at: Timestamp,
 }
 
 /// The object of a request.
@@ -72,7 +72,7 @@ pub(crate) struct ObjectReference {
 #[derive(Clone)]
 pub(super) enum Payload {
     /// The body of a request or response, with its content type.
-    Sent(String, Bytes),
+    Body(String, Bytes),
     /// An object as it is stored.
     Stored(Arc<Kind>, Bytes),
     /// A list of stored objects, with its revision.
@@ -82,9 +82,9 @@ pub(super) enum Payload {
 /// The data that is collected while a request is served.
 #[derive(Clone, Default)]
 pub(super) struct Outcome {
-    pub(super) impersonated: Option<UserInfo>,
+    pub(super) impersonated_user: Option<UserInfo>,
     /// The name, UID and resourceVersion in the request body; used where the path has none.
-    pub(super) sent_object: ObjectReference,
+    pub(super) body_object_reference: ObjectReference,
     pub(super) annotations: BTreeMap<String, String>,
     /// `metav1.Status`
     pub(super) status: Option<Value>,
@@ -165,24 +165,28 @@ struct EventBody<'a> {
 
 impl Event {
     /// The memory that the event keeps in use, in bytes; an estimate.
-    pub(super) fn weight(&self) -> usize {
+    pub(super) fn estimated_bytes(&self) -> usize {
         let annotations = self.outcome.annotations.iter();
         let annotations: usize = annotations.map(|(k, v)| k.len() + v.len()).sum();
-        EVENT_BYTES + self.request.uri.len() + self.request.id.len() + annotations + self.objects()
+        EVENT_BYTES
+            + self.request.uri.len()
+            + self.request.id.len()
+            + annotations
+            + self.object_bytes()
     }
 
-    fn objects(&self) -> usize {
+    fn object_bytes(&self) -> usize {
         let payloads = [&self.outcome.request_object, &self.outcome.response_object];
         payloads.into_iter().flatten().map(Payload::len).sum()
     }
 
     /// Omits the objects if they exceed [`OBJECT_BYTES_MAX`], and marks the event as truncated.
     pub(super) fn omit_large_objects(&mut self) {
-        if self.objects() > OBJECT_BYTES_MAX {
+        if self.object_bytes() > OBJECT_BYTES_MAX {
             self.outcome.request_object = None;
             self.outcome.response_object = None;
             let annotations = &mut self.outcome.annotations;
-            annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
+            annotations.insert(TRUNCATED_ANNOTATION.to_owned(), "true".to_owned());
         }
     }
 
@@ -201,14 +205,17 @@ impl Event {
             request_uri: &request.uri,
             verb: &request.verb,
             user: request.user.as_ref().map_or_else(|| json!({}), user),
-            impersonated_user: outcome.impersonated.as_ref().map(user),
+            impersonated_user: outcome.impersonated_user.as_ref().map(user),
             source_ips: &request.source_ips,
             user_agent: &request.user_agent,
-            object_ref: request.object.as_ref().map(|o| o.or(&outcome.sent_object)),
+            object_ref: request
+                .object
+                .as_ref()
+                .map(|o| o.with_fallback(&outcome.body_object_reference)),
             response_status: outcome.status.as_ref(),
             request_object: outcome.request_object.as_ref().and_then(encoded),
             response_object: outcome.response_object.as_ref().and_then(encoded),
-            request_received_timestamp: micro_time_text(request.received),
+            request_received_timestamp: micro_time_text(request.received_at),
             stage_timestamp: micro_time_text(self.time),
             annotations: &outcome.annotations,
         };
@@ -232,7 +239,7 @@ impl ObjectReference {
     }
 
     /// Returns this reference with its empty fields filled in from `sent`, the reference to the object in the request body.
-    fn or(&self, sent: &ObjectReference) -> ObjectReference {
+    fn with_fallback(&self, sent: &ObjectReference) -> ObjectReference {
         let mut merged = self.clone();
         for (field, fallback) in [
             (&mut merged.namespace, &sent.namespace),
@@ -251,12 +258,12 @@ impl ObjectReference {
 impl Payload {
     /// An object that is not stored.
     pub(super) fn json(object: &Value) -> Payload {
-        Payload::Sent("application/json".into(), object.to_string().into())
+        Payload::Body("application/json".into(), object.to_string().into())
     }
 
     fn len(&self) -> usize {
         match self {
-            Payload::Sent(_, body) | Payload::Stored(_, body) => body.len(),
+            Payload::Body(_, body) | Payload::Stored(_, body) => body.len(),
             Payload::List(_, _, entries) => entries.iter().map(|e| e.bytes().len()).sum(),
         }
     }
@@ -264,7 +271,7 @@ impl Payload {
     /// Encodes the object as JSON on one line; `None` if the body is not an object.
     fn encode(&self, omits_managed_fields: bool) -> Option<Box<RawValue>> {
         let text = match self {
-            Payload::Sent(content_type, body) => {
+            Payload::Body(content_type, body) => {
                 object_text(parse(content_type, body)?, omits_managed_fields)
             }
             Payload::Stored(kind, bytes) => stored_text(kind, bytes, omits_managed_fields),
@@ -314,7 +321,7 @@ mod tests {
 
     /// Review objects in responses are not stored, and can be megabytes large.
     #[test]
-    fn all_objects_of_a_response_count_for_the_queue() {
+    fn unstored_response_objects_count_toward_the_queue_size() {
         let long = "x".repeat(10 * EVENT_BYTES);
         let review = json!({"kind": "SubjectAccessReview", "status": {"reason": long}});
         let payload = Payload::json(&review);

@@ -40,7 +40,7 @@ impl LogFile {
     pub(super) fn open(config: AuditLogConfig, now: Timestamp) -> io::Result<LogFile> {
         let mut log = LogFile { config, file: None };
         log.file = Some(log.open_file()?);
-        log.clean_up(now);
+        log.remove_old_backups_or_warn(now);
         Ok(log)
     }
 
@@ -63,9 +63,9 @@ impl LogFile {
         };
         let mut size_bytes = file.metadata()?.len();
         if size_bytes > 0 && size_bytes + lines.len() as u64 > self.config.size_bytes_max {
-            fs::rename(&self.config.path, self.free_backup_path(now))?;
+            fs::rename(&self.config.path, self.unused_backup_path(now))?;
             (file, size_bytes) = (self.open_file()?, 0);
-            self.clean_up(now);
+            self.remove_old_backups_or_warn(now);
         }
         if let Err(e) = file.write_all(lines) {
             // A partial line would corrupt the next one.
@@ -95,7 +95,7 @@ impl LogFile {
             .unwrap_or(Path::new("."))
     }
 
-    fn free_backup_path(&self, now: Timestamp) -> PathBuf {
+    fn unused_backup_path(&self, now: Timestamp) -> PathBuf {
         let (stem, extension) = self.name_parts();
         let mut time = now;
         loop {
@@ -108,14 +108,14 @@ impl LogFile {
         }
     }
 
-    fn clean_up(&self, now: Timestamp) {
-        if let Err(e) = self.remove_old(now) {
+    fn remove_old_backups_or_warn(&self, now: Timestamp) {
+        if let Err(e) = self.remove_old_backups(now) {
             tracing::warn!(error = %e, "old audit logs cannot be removed");
         }
     }
 
     /// Removes the old files that are too many or too old.
-    fn remove_old(&self, now: Timestamp) -> io::Result<()> {
+    fn remove_old_backups(&self, now: Timestamp) -> io::Result<()> {
         let (stem, extension) = self.name_parts();
         let mut old = Vec::new();
         for entry in fs::read_dir(self.directory())? {
@@ -153,12 +153,12 @@ fn backup_time(at: Timestamp) -> String {
 }
 
 fn is_backup_time(text: &str) -> bool {
-    let form = b"0000-00-00T00-00-00.000";
-    let matches_pattern = |(b, form): (u8, &u8)| match form {
+    let pattern = b"0000-00-00T00-00-00.000";
+    let matches_pattern = |(b, pattern): (u8, &u8)| match pattern {
         b'0' => b.is_ascii_digit(),
-        _ => b == *form,
+        _ => b == *pattern,
     };
-    text.len() == form.len() && text.bytes().zip(form).all(matches_pattern)
+    text.len() == pattern.len() && text.bytes().zip(pattern).all(matches_pattern)
 }
 
 #[cfg(test)]

@@ -94,11 +94,11 @@ pub(super) struct Decision {
 
 impl Decision {
     pub(super) fn omits(self, stage: Stage) -> bool {
-        self.omitted_stages & bit(stage) != 0
+        self.omitted_stages & stage_bit(stage) != 0
     }
 }
 
-fn bit(stage: Stage) -> u8 {
+fn stage_bit(stage: Stage) -> u8 {
     1 << stage as u8
 }
 
@@ -112,7 +112,11 @@ impl AuditPolicy {
         let value = value.map_err(|e| AuditPolicyError(format!("the policy is not YAML: {e}")))?;
         let policy: AuditPolicy = serde_path_to_error::deserialize(&value)
             .map_err(|e| AuditPolicyError(format!("{}: {}", e.path(), e.inner())))?;
-        let errors: Vec<String> = policy.errors().iter().map(ToString::to_string).collect();
+        let errors: Vec<String> = policy
+            .validation_errors()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         if errors.is_empty() {
             Ok(policy)
         } else {
@@ -120,7 +124,7 @@ impl AuditPolicy {
         }
     }
 
-    fn errors(&self) -> Vec<Error> {
+    fn validation_errors(&self) -> Vec<Error> {
         let mut errors = Vec::new();
         for (field, value, expected) in [
             ("apiVersion", &self.api_version, API_VERSION),
@@ -139,7 +143,7 @@ impl AuditPolicy {
             ));
         }
         for (i, rule) in self.rules.iter().enumerate() {
-            rule.check(&rules.index(i), &mut errors);
+            rule.validate(&rules.index(i), &mut errors);
         }
         errors
     }
@@ -158,13 +162,13 @@ impl AuditPolicy {
             omits_managed_fields: rule
                 .and_then(|r| r.omit_managed_fields)
                 .unwrap_or(self.omit_managed_fields),
-            omitted_stages: omitted.fold(0, |bits, stage| bits | bit(*stage)),
+            omitted_stages: omitted.fold(0, |bits, stage| bits | stage_bit(*stage)),
         }
     }
 }
 
 impl Rule {
-    fn check(&self, path: &Path, errors: &mut Vec<Error>) {
+    fn validate(&self, path: &Path, errors: &mut Vec<Error>) {
         let urls = path.child("nonResourceURLs");
         for (i, url) in self.non_resource_urls.iter().enumerate() {
             if url == "*" {
@@ -222,7 +226,7 @@ impl Rule {
                         && self
                             .non_resource_urls
                             .iter()
-                            .any(|u| has_path(u, attributes.path))
+                            .any(|u| matches_path_pattern(u, attributes.path))
             }
     }
 }
@@ -237,12 +241,16 @@ impl GroupResources {
         }
         let has_name =
             self.resource_names.is_empty() || contains(&self.resource_names, attributes.name);
-        has_name && self.resources.iter().any(|r| names_resource(r, attributes))
+        has_name
+            && self
+                .resources
+                .iter()
+                .any(|r| matches_resource_pattern(r, attributes))
     }
 }
 
 /// Whether `pods`, `pods/log`, `pods/*`, `*/log` or `*` names the resource of a request.
-fn names_resource(pattern: &str, attributes: &Attributes<'_>) -> bool {
+fn matches_resource_pattern(pattern: &str, attributes: &Attributes<'_>) -> bool {
     match pattern.split_once('/') {
         _ if pattern == "*" => true,
         // `pods/*` matches the pods themselves, too, as upstream does it.
@@ -255,7 +263,7 @@ fn names_resource(pattern: &str, attributes: &Attributes<'_>) -> bool {
     }
 }
 
-fn has_path(pattern: &str, path: &str) -> bool {
+fn matches_path_pattern(pattern: &str, path: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(start) => path.starts_with(start),
         None => path == pattern,
@@ -346,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_of_the_documentation_is_valid() {
+    fn the_example_policy_in_the_documentation_is_valid() {
         let page = include_str!("../../../../docs/operating-audit.md");
         let (_, example) = page.split_once("```yaml\n").expect("an example");
         let (example, _) = example.split_once("```").expect("its end");

@@ -21,7 +21,7 @@ const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// The maximum number of events in one write.
 const BATCH_EVENTS_MAX: usize = 256;
 /// During shutdown, the log is closed after this time without an event.
-const LAST_EVENT_TIME_MAX: Duration = Duration::from_millis(100);
+const SHUTDOWN_IDLE_TIME_MAX: Duration = Duration::from_millis(100);
 /// The maximum time spent writing events during shutdown.
 const STOP_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -69,18 +69,18 @@ impl EventQueue {
         event.omit_large_objects();
         let log = &self.log;
         log.metrics.events.inc();
-        let weight = event.weight();
-        let queued_bytes = log.queued_bytes.fetch_add(weight, Ordering::Relaxed);
-        if queued_bytes + weight > QUEUE_BYTES_MAX || self.events.try_send(event).is_err() {
-            log.queued_bytes.fetch_sub(weight, Ordering::Relaxed);
-            log.dropped("buffered", 1, "the queue of the audit log is full");
+        let event_bytes = event.estimated_bytes();
+        let queued_bytes = log.queued_bytes.fetch_add(event_bytes, Ordering::Relaxed);
+        if queued_bytes + event_bytes > QUEUE_BYTES_MAX || self.events.try_send(event).is_err() {
+            log.queued_bytes.fetch_sub(event_bytes, Ordering::Relaxed);
+            log.record_dropped_events("buffered", 1, "the queue of the audit log is full");
         }
     }
 }
 
 impl Log {
-    fn dropped(&self, part: &'static str, count: u64, error: &str) {
-        self.metrics.failed(part, count);
+    fn record_dropped_events(&self, plugin: &'static str, count: u64, error: &str) {
+        self.metrics.count_dropped_events(plugin, count);
         if !self.is_dropping.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 error,
@@ -101,7 +101,7 @@ impl Log {
                     tracing::info!("events are written to the audit log again");
                 }
             }
-            Err(e) => self.dropped("log", count, &e.to_string()),
+            Err(e) => self.record_dropped_events("log", count, &e.to_string()),
         }
     }
 }
@@ -126,7 +126,7 @@ impl EventWriter {
         let drain = async {
             loop {
                 let next = self.events.recv_many(&mut batch, BATCH_EVENTS_MAX);
-                match tokio::time::timeout(LAST_EVENT_TIME_MAX, next).await {
+                match tokio::time::timeout(SHUTDOWN_IDLE_TIME_MAX, next).await {
                     Ok(1..) => self.write(std::mem::take(&mut batch)).await,
                     Ok(0) | Err(_) => return,
                 }
@@ -141,11 +141,13 @@ impl EventWriter {
             return;
         }
         let (count, log) = (batch.len() as u64, self.log.clone());
-        let weight: usize = batch.iter().map(Event::weight).sum();
+        let batch_bytes: usize = batch.iter().map(Event::estimated_bytes).sum();
         let written = tokio::task::spawn_blocking(move || log.write(batch)).await;
-        self.log.queued_bytes.fetch_sub(weight, Ordering::Relaxed);
+        self.log
+            .queued_bytes
+            .fetch_sub(batch_bytes, Ordering::Relaxed);
         if let Err(e) = written {
-            self.log.dropped("log", count, &e.to_string());
+            self.log.record_dropped_events("log", count, &e.to_string());
         }
     }
 }

@@ -2,12 +2,12 @@
 //! authenticate users and this server.
 
 use kontiki_api::{ApiError, UserInfo, object};
-use kontiki_pki::ca::FRONT_PROXY;
+use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use serde_json::{Value, json};
 
-use super::{BootstrapObject, MANAGER, call};
+use super::{BootstrapObject, MANAGER, server_request_context};
 use crate::config::Config;
-use crate::engine::{Engine, Part, Target};
+use crate::engine::{Engine, Target, WritablePart};
 use crate::patches::Patch;
 
 const NAMESPACE: &str = "kube-system";
@@ -18,7 +18,7 @@ fn data(config: &Config) -> Value {
     let list = |item: &str| json!([item]).to_string();
     json!({
         "client-ca-file": config.client_ca_pem,
-        "requestheader-allowed-names": list(FRONT_PROXY),
+        "requestheader-allowed-names": list(FRONT_PROXY_COMMON_NAME),
         "requestheader-client-ca-file": config.client_ca_pem,
         "requestheader-extra-headers-prefix": list("X-Remote-Extra-"),
         "requestheader-group-headers": list("X-Remote-Group"),
@@ -26,7 +26,7 @@ fn data(config: &Config) -> Value {
     })
 }
 
-pub(super) fn object(config: &Config) -> BootstrapObject {
+pub(super) fn config_map(config: &Config) -> BootstrapObject {
     BootstrapObject {
         group: "",
         plural: "configmaps",
@@ -36,8 +36,8 @@ pub(super) fn object(config: &Config) -> BootstrapObject {
 }
 
 /// Adds the keys that an earlier release did not write. Existing keys are kept, because an administrator may have added a CA.
-pub(super) async fn complete(engine: &Engine, config: &Config) -> Result<(), ApiError> {
-    let kind = engine.kinds().stored("", "configmaps");
+pub(super) async fn add_missing_keys(engine: &Engine, config: &Config) -> Result<(), ApiError> {
+    let kind = engine.kinds().storage_kind("", "configmaps");
     let kind = kind.expect("the resource is in the catalogue");
     let Some(entry) = kind.cache.get(NAMESPACE, NAME) else {
         return Ok(());
@@ -55,8 +55,8 @@ pub(super) async fn complete(engine: &Engine, config: &Config) -> Result<(), Api
         name: NAME,
     };
     let patch = Patch::Merge(json!({"data": missing}).to_string().into());
-    let user = UserInfo::server();
-    let call = call(&user, MANAGER);
-    let patched = Box::pin(engine.patch(target, Part::Object, &patch, &call)).await;
+    let user = UserInfo::api_server();
+    let call = server_request_context(&user, MANAGER);
+    let patched = Box::pin(engine.patch(target, WritablePart::Object, &patch, &call)).await;
     patched.map(drop)
 }

@@ -14,12 +14,12 @@ pub(super) struct NodeIndex(HashMap<Box<str>, Vec<Arc<Entry>>>);
 impl NodeIndex {
     pub(super) fn new<'a>(all: impl Iterator<Item = &'a Arc<Entry>>) -> NodeIndex {
         let mut index = NodeIndex::default();
-        all.for_each(|e| index.change(None, Some(e)));
+        all.for_each(|e| index.update(None, Some(e)));
         index
     }
 
     /// Applies a change of one object.
-    pub(super) fn change(&mut self, old: Option<&Arc<Entry>>, new: Option<&Arc<Entry>>) {
+    pub(super) fn update(&mut self, old: Option<&Arc<Entry>>, new: Option<&Arc<Entry>>) {
         let node = |e: &Arc<Entry>| e.field(FIELD).filter(|n| !n.is_empty()).map(Box::from);
         if let Some(old) = old
             && let Some(node) = node(old)

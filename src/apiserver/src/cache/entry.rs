@@ -8,9 +8,9 @@ use kontiki_api::labels::Labels;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::form_memory::ConversionMemoryBudget;
+use super::conversion_budget::ConversionMemoryBudget;
 use super::forms::{FormId, Forms};
-use super::unmanaged;
+use super::skip_managed_fields;
 use crate::keys;
 use crate::stored::{self, FormatError, ServedJson};
 use kontiki_registry::Strategy;
@@ -25,13 +25,13 @@ pub(crate) struct Entry {
     /// The revision of its last write.
     pub(crate) revision: u64,
     /// The bytes that are served.
-    pub(crate) served: ServedJson,
+    pub(crate) served_json: ServedJson,
     /// Its labels, sorted.
     pub(crate) labels: Box<[(Box<str>, Box<str>)]>,
     /// The values of its selectable fields.
     fields: Box<[(&'static str, Box<str>)]>,
-    /// The objects that it refers to, such as the Secrets of a pod, one per line; see [`Strategy::references`].
-    pub(crate) uses: Box<str>,
+    /// The objects that it refers to, such as the Secrets of a pod, one per line; see [`Strategy::referenced_objects`].
+    pub(crate) references: Box<str>,
     /// The API version and CustomResourceDefinition revision of a custom resource (its *form*), with its cached conversions to other forms;
     /// `None` for built-in kinds.
     pub(super) forms: Option<Box<Forms>>,
@@ -58,25 +58,25 @@ struct MetadataView<'a> {
 impl Entry {
     /// Decodes what selectors need of a stored object. `object_key` is `NAMESPACE/NAME`, or `NAME` if the object is cluster-scoped.
     pub(crate) fn new(
-        place: &str,
+        object_key: &str,
         value: &[u8],
         revision: u64,
         strategy: &dyn Strategy,
         form: Option<FormId>,
     ) -> Result<Entry, EntryError> {
         let served = ServedJson::new(value, revision)?;
-        Entry::with_served(place, value, revision, served, strategy, form)
+        Entry::with_served(object_key, value, revision, served, strategy, form)
     }
 
     pub(super) fn with_served(
-        place: &str,
+        object_key: &str,
         value: &[u8],
         revision: u64,
         served: ServedJson,
         strategy: &dyn Strategy,
         form: Option<FormId>,
     ) -> Result<Entry, EntryError> {
-        let (labels, fields, uses) = match strategy.selectable_fields() {
+        let (labels, fields, references) = match strategy.selectable_fields() {
             [] => {
                 // The rest of the object, perhaps a Secret of a megabyte, need not be parsed.
                 let metadata: MetadataView<'_> = first_value(stored::metadata(value)?)?;
@@ -91,24 +91,24 @@ impl Entry {
                 )
             }
             _ => {
-                let object = unmanaged::parse(stored::json(value)?)?;
-                let uses = strategy.references(&object).join("\n");
+                let object = skip_managed_fields::parse(stored::json(value)?)?;
+                let references = strategy.referenced_objects(&object).join("\n");
                 (
                     labels_of(&object),
                     fields_of(&object, strategy),
-                    uses.into(),
+                    references.into(),
                 )
             }
         };
-        let (namespace, name) = keys::split_namespaced_name(place);
+        let (namespace, name) = keys::split_namespaced_name(object_key);
         Ok(Entry {
             namespace: namespace.into(),
             name: name.into(),
             revision,
-            served,
+            served_json: served,
             labels,
             fields,
-            uses,
+            references,
             forms: form.map(Forms::new),
         })
     }
@@ -123,17 +123,21 @@ impl Entry {
     ) -> Arc<Entry> {
         let served = ServedJson::new(stored, self.revision);
         let served = served.expect("it was just encoded");
-        let is_same = served.bytes == self.served.bytes;
-        let growth = memory.reserve(self.served.bytes.len(), served.bytes.len());
+        let is_same = served.bytes == self.served_json.bytes;
+        let growth = memory.reserve(self.served_json.bytes.len(), served.bytes.len());
         Arc::new(Entry {
             namespace: self.namespace.clone(),
             name: self.name.clone(),
             revision: self.revision,
-            served: if is_same { self.served.clone() } else { served },
+            served_json: if is_same {
+                self.served_json.clone()
+            } else {
+                served
+            },
             labels: labels_of(object),
             fields: fields_of(object, strategy),
-            uses: Box::default(),
-            forms: Some(Forms::grown(form, growth)),
+            references: Box::default(),
+            forms: Some(Forms::with_growth(form, growth)),
         })
     }
 
@@ -152,17 +156,17 @@ impl Entry {
 
     /// The served bytes.
     pub(crate) fn bytes(&self) -> &Bytes {
-        &self.served.bytes
+        &self.served_json.bytes
     }
 
     /// The object, decoded, with its resourceVersion.
     pub(crate) fn decode(&self) -> Value {
-        serde_json::from_slice(&self.served.bytes).expect("the cache holds JSON")
+        serde_json::from_slice(&self.served_json.bytes).expect("the cache holds JSON")
     }
 
     /// An object with only the decoded `metadata`, without `managedFields`.
     pub(crate) fn decode_metadata(&self) -> Value {
-        let metadata = unmanaged::parse_metadata(self.served.metadata());
+        let metadata = skip_managed_fields::parse_metadata(self.served_json.metadata());
         Value::from_iter([("metadata", metadata.expect("the cache holds JSON"))])
     }
 }
@@ -175,7 +179,11 @@ fn first_value<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, serde_json:
 fn fields_of(object: &Value, strategy: &dyn Strategy) -> Box<[(&'static str, Box<str>)]> {
     let names = strategy.selectable_fields().iter();
     names
-        .filter_map(|f| strategy.field(object, f).map(|v| (*f, v.into())))
+        .filter_map(|f| {
+            strategy
+                .selectable_field_value(object, f)
+                .map(|v| (*f, v.into()))
+        })
         .collect()
 }
 

@@ -28,7 +28,7 @@ impl EventKind {
         }
     }
 
-    fn opening(self) -> &'static [u8] {
+    fn frame_prefix(self) -> &'static [u8] {
         match self {
             EventKind::Added => b"{\"type\":\"ADDED\",\"object\":",
             EventKind::Modified => b"{\"type\":\"MODIFIED\",\"object\":",
@@ -37,7 +37,7 @@ impl EventKind {
     }
 }
 
-const CLOSING: &[u8] = b"}\n";
+const FRAME_SUFFIX: &[u8] = b"}\n";
 
 /// A change of an object.
 pub(crate) struct Event {
@@ -62,15 +62,20 @@ pub(crate) struct Event {
 impl Event {
     pub(super) fn for_write(
         kind: EventKind,
-        place: &str,
+        object_key: &str,
         stored: &[u8],
         revision: u64,
         old: Option<Arc<Entry>>,
         (strategy, form): (&dyn Strategy, Option<FormId>),
     ) -> Result<Event, EntryError> {
-        let (served, frame) = ServedJson::wrapped(stored, revision, kind.opening(), CLOSING)?;
+        let (served, frame) = ServedJson::with_prefix_and_suffix(
+            stored,
+            revision,
+            kind.frame_prefix(),
+            FRAME_SUFFIX,
+        )?;
         let new = Some(Arc::new(Entry::with_served(
-            place, stored, revision, served, strategy, form,
+            object_key, stored, revision, served, strategy, form,
         )?));
         Ok(Event {
             revision,
@@ -85,8 +90,8 @@ impl Event {
     }
 
     pub(super) fn for_deletion(old: Arc<Entry>, revision: u64) -> Event {
-        let object = old.served.at_revision(revision);
-        let frame = framed(EventKind::Deleted, &object);
+        let object = old.served_json.at_revision(revision);
+        let frame = encode_frame(EventKind::Deleted, &object);
         let as_deleted = OnceLock::from((object, frame.clone()));
         let kind = EventKind::Deleted;
         Event {
@@ -102,19 +107,19 @@ impl Event {
     }
 
     /// The memory that the event keeps in use, in bytes; an estimate.
-    pub(super) fn weight(&self) -> usize {
+    pub(super) fn estimated_bytes(&self) -> usize {
         // The constant stands for the event's other fields.
         self.frame.len() + 256
     }
 
     /// The object and the encoded event for this type.
-    fn shown(&self, kind: EventKind) -> (Bytes, Bytes) {
+    fn object_and_frame(&self, kind: EventKind) -> (Bytes, Bytes) {
         match (kind, &self.new, &self.old) {
             (EventKind::Deleted, _, Some(old)) => self
                 .as_deleted
                 .get_or_init(|| {
-                    let object = old.served.at_revision(self.revision);
-                    let frame = framed(EventKind::Deleted, &object);
+                    let object = old.served_json.at_revision(self.revision);
+                    let frame = encode_frame(EventKind::Deleted, &object);
                     (object, frame)
                 })
                 .clone(),
@@ -122,7 +127,7 @@ impl Event {
             (_, Some(new), _) => (
                 new.bytes().clone(),
                 self.as_added
-                    .get_or_init(|| framed(kind, new.bytes()))
+                    .get_or_init(|| encode_frame(kind, new.bytes()))
                     .clone(),
             ),
             _ => unreachable!("a deletion has an old object, and a write a new one"),
@@ -131,12 +136,12 @@ impl Event {
 }
 
 /// Encodes a watch event.
-pub(crate) fn framed(kind: EventKind, object: &[u8]) -> Bytes {
-    let opening = kind.opening();
-    let mut out = BytesMut::with_capacity(opening.len() + object.len() + CLOSING.len());
+pub(crate) fn encode_frame(kind: EventKind, object: &[u8]) -> Bytes {
+    let opening = kind.frame_prefix();
+    let mut out = BytesMut::with_capacity(opening.len() + object.len() + FRAME_SUFFIX.len());
     out.put_slice(opening);
     out.put_slice(object);
-    out.put_slice(CLOSING);
+    out.put_slice(FRAME_SUFFIX);
     out.freeze()
 }
 
@@ -151,7 +156,7 @@ pub(crate) struct Delivery {
 #[derive(Clone)]
 enum DeliverySource {
     Change(Arc<Event>),
-    State(Arc<Entry>),
+    InitialState(Arc<Entry>),
     /// A change of a custom resource that was converted to the watcher's version, with the revision of the change.
     Converted(Arc<Entry>, u64),
 }
@@ -165,10 +170,10 @@ impl Delivery {
     }
 
     /// The `ADDED` event for an object of the watch's initial state.
-    pub(crate) fn for_state(entry: Arc<Entry>) -> Delivery {
+    pub(crate) fn for_initial_state(entry: Arc<Entry>) -> Delivery {
         Delivery {
             kind: EventKind::Added,
-            source: DeliverySource::State(entry),
+            source: DeliverySource::InitialState(entry),
         }
     }
 
@@ -184,14 +189,14 @@ impl Delivery {
     pub(crate) fn event(&self) -> Option<&Arc<Event>> {
         match &self.source {
             DeliverySource::Change(event) => Some(event),
-            DeliverySource::State(_) | DeliverySource::Converted(..) => None,
+            DeliverySource::InitialState(_) | DeliverySource::Converted(..) => None,
         }
     }
 
     /// The object of the initial state.
-    pub(crate) fn into_state(self) -> Option<Arc<Entry>> {
+    pub(crate) fn into_initial_entry(self) -> Option<Arc<Entry>> {
         match self.source {
-            DeliverySource::State(entry) => Some(entry),
+            DeliverySource::InitialState(entry) => Some(entry),
             DeliverySource::Change(_) | DeliverySource::Converted(..) => None,
         }
     }
@@ -201,7 +206,7 @@ impl Delivery {
         match &self.source {
             DeliverySource::Converted(_, revision) => *revision,
             DeliverySource::Change(e) => e.revision,
-            DeliverySource::State(e) => e.revision,
+            DeliverySource::InitialState(e) => e.revision,
         }
     }
 
@@ -209,9 +214,9 @@ impl Delivery {
     pub(crate) fn object(&self) -> Bytes {
         match &self.source {
             DeliverySource::Converted(e, revision) if e.revision == *revision => e.bytes().clone(),
-            DeliverySource::Converted(e, revision) => e.served.at_revision(*revision),
-            DeliverySource::Change(e) => e.shown(self.kind).0,
-            DeliverySource::State(e) => e.bytes().clone(),
+            DeliverySource::Converted(e, revision) => e.served_json.at_revision(*revision),
+            DeliverySource::Change(e) => e.object_and_frame(self.kind).0,
+            DeliverySource::InitialState(e) => e.bytes().clone(),
         }
     }
 
@@ -222,7 +227,7 @@ impl Delivery {
                 e.as_protobuf.get_or_init(encode).clone()
             }
             DeliverySource::Change(_)
-            | DeliverySource::State(_)
+            | DeliverySource::InitialState(_)
             | DeliverySource::Converted(..) => encode(),
         }
     }
@@ -230,10 +235,10 @@ impl Delivery {
     /// The event as a line of JSON.
     pub(crate) fn frame(&self) -> Bytes {
         match &self.source {
-            DeliverySource::Converted(..) => framed(self.kind, &self.object()),
+            DeliverySource::Converted(..) => encode_frame(self.kind, &self.object()),
             DeliverySource::Change(e) if e.kind == self.kind => e.frame.clone(),
-            DeliverySource::Change(e) => e.shown(self.kind).1,
-            DeliverySource::State(e) => framed(self.kind, e.bytes()),
+            DeliverySource::Change(e) => e.object_and_frame(self.kind).1,
+            DeliverySource::InitialState(e) => encode_frame(self.kind, e.bytes()),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_api::{fields, labels};
+use kontiki_api::{field_selector, labels};
 
 use super::entry::Entry;
 use super::event::{Delivery, Event, EventKind};
@@ -13,7 +13,7 @@ use crate::keys;
 pub(crate) struct Filter {
     namespace: Box<str>,
     labels: labels::Selector,
-    fields: fields::Selector,
+    fields: field_selector::Selector,
     cluster_scoped: bool,
 }
 
@@ -23,7 +23,7 @@ pub(super) enum Scope {
     All,
     Namespace(Box<str>),
     /// One object: `NAMESPACE/NAME`, or `NAME` if it is cluster-scoped.
-    Place(Box<str>),
+    Object(Box<str>),
     Node(Box<str>),
 }
 
@@ -32,10 +32,10 @@ impl Filter {
     pub(crate) fn new(
         namespace: &str,
         labels: labels::Selector,
-        fields: fields::Selector,
+        fields: field_selector::Selector,
         cluster_scoped: bool,
     ) -> Filter {
-        let namespace = match fields.exact("metadata.namespace") {
+        let namespace = match fields.required_value("metadata.namespace") {
             Some(ns) if namespace.is_empty() && !cluster_scoped => ns.into(),
             _ => namespace.into(),
         };
@@ -79,27 +79,31 @@ impl Filter {
     }
 
     /// The cache key (`NAMESPACE/NAME` or `NAME`) of the only object that can match, if the filter names one.
-    pub(super) fn place(&self) -> Option<String> {
-        let name = self.fields.exact("metadata.name")?;
+    pub(super) fn single_object_key(&self) -> Option<String> {
+        let name = self.fields.required_value("metadata.name")?;
         (self.cluster_scoped || !self.namespace.is_empty())
             .then(|| keys::namespaced_name(&self.namespace, name))
     }
 
     /// The text that the keys of all matching objects begin with, after the prefix of their resource.
     pub(crate) fn key_prefix(&self) -> String {
-        self.place()
+        self.single_object_key()
             .unwrap_or_else(|| keys::namespaced_name(&self.namespace, ""))
     }
 
     /// Whether the filter selects the objects of one node.
     pub(crate) fn selects_node(&self) -> bool {
-        matches!(self.scope(), Scope::Node(_))
+        matches!(self.index_scope(), Scope::Node(_))
     }
 
-    pub(super) fn scope(&self) -> Scope {
-        if let Some(p) = self.place() {
-            Scope::Place(p.into())
-        } else if let Some(node) = self.fields.exact("spec.nodeName").filter(|n| !n.is_empty()) {
+    pub(super) fn index_scope(&self) -> Scope {
+        if let Some(p) = self.single_object_key() {
+            Scope::Object(p.into())
+        } else if let Some(node) = self
+            .fields
+            .required_value("spec.nodeName")
+            .filter(|n| !n.is_empty())
+        {
             Scope::Node(node.into())
         } else if self.namespace.is_empty() {
             Scope::All

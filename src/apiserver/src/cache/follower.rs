@@ -5,8 +5,8 @@ use super::Entry;
 /// Receives the changes of a cache in the thread that applies writes, before the responses to the writes are sent.
 pub(crate) trait CacheFollower: Send + Sync {
     /// The cache was loaded with these objects.
-    fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>);
+    fn on_reload(&self, all: &mut dyn Iterator<Item = &Entry>);
 
     /// An object was written or, with `None`, deleted. `object_key` is `NAMESPACE/NAME`, or `NAME` if the object is cluster-scoped.
-    fn changed(&self, place: &str, new: Option<&Entry>);
+    fn on_change(&self, object_key: &str, new: Option<&Entry>);
 }

@@ -10,13 +10,13 @@ use kontiki_base::CancellationToken;
 use parking_lot::Mutex;
 
 use super::Entry;
-use super::form_memory::{ConversionMemoryBudget, GrowthReservation};
+use super::conversion_budget::{ConversionMemoryBudget, GrowthReservation};
 
 /// Identifies a form: an API version at one revision of the CustomResourceDefinition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FormId {
     /// The revision of the definition. Zero means the object as it was stored, possibly under an earlier definition.
-    pub(crate) since: u64,
+    pub(crate) definition_revision: u64,
     /// The version, as in `v1`.
     pub(crate) version: &'static str,
 }
@@ -24,7 +24,7 @@ pub(crate) struct FormId {
 impl FormId {
     /// The form of objects that were stored at an unknown time.
     pub(crate) const STORED: FormId = FormId {
-        since: 0,
+        definition_revision: 0,
         version: "",
     };
 }
@@ -32,14 +32,14 @@ impl FormId {
 /// The form of a cached custom resource, and its other forms.
 #[derive(Debug)]
 pub(super) struct Forms {
-    own: FormId,
-    others: Mutex<Vec<(FormId, OtherForm)>>,
+    id: FormId,
+    conversions: Mutex<Vec<(FormId, CachedConversion)>>,
     /// The memory that this form needs beyond the stored object, if it is significant.
     growth: Option<GrowthReservation>,
 }
 
 #[derive(Debug)]
-enum OtherForm {
+enum CachedConversion {
     Ready(Arc<Entry>),
     /// A request is converting the object. The token is cancelled when it has finished or failed.
     InProgress(CancellationToken),
@@ -55,15 +55,15 @@ pub(crate) enum FormClaim {
 }
 
 impl Forms {
-    pub(super) fn new(own: FormId) -> Box<Forms> {
-        Forms::grown(own, None)
+    pub(super) fn new(id: FormId) -> Box<Forms> {
+        Forms::with_growth(id, None)
     }
 
     /// The forms of an object that was converted.
-    pub(super) fn grown(own: FormId, growth: Option<GrowthReservation>) -> Box<Forms> {
+    pub(super) fn with_growth(id: FormId, growth: Option<GrowthReservation>) -> Box<Forms> {
         Box::new(Forms {
-            own,
-            others: Mutex::default(),
+            id,
+            conversions: Mutex::default(),
             growth,
         })
     }
@@ -72,7 +72,7 @@ impl Forms {
 impl Entry {
     /// Whether it has this form. Built-in kinds have only one.
     pub(crate) fn has_form(&self, form: FormId) -> bool {
-        self.forms.as_ref().is_none_or(|forms| forms.own == form)
+        self.forms.as_ref().is_none_or(|forms| forms.id == form)
     }
 
     /// Returns the object in this form, if it has already been converted.
@@ -80,9 +80,9 @@ impl Entry {
         if self.has_form(form) {
             return Some(self.clone());
         }
-        let others = self.forms.as_ref()?.others.lock();
+        let others = self.forms.as_ref()?.conversions.lock();
         others.iter().find_map(|(other, entry)| match entry {
-            OtherForm::Ready(entry) if *other == form => Some(entry.clone()),
+            CachedConversion::Ready(entry) if *other == form => Some(entry.clone()),
             _ => None,
         })
     }
@@ -93,21 +93,23 @@ impl Entry {
         form: FormId,
         token: &CancellationToken,
     ) -> FormClaim {
-        let Some(forms) = self.forms.as_ref().filter(|forms| forms.own != form) else {
+        let Some(forms) = self.forms.as_ref().filter(|forms| forms.id != form) else {
             return FormClaim::Ready(self.clone());
         };
-        let mut others = forms.others.lock();
+        let mut others = forms.conversions.lock();
         let existing = others.iter().find(|(other, _)| *other == form);
         match existing.map(|(_, other)| other) {
-            Some(OtherForm::Ready(entry)) => return FormClaim::Ready(entry.clone()),
-            Some(OtherForm::InProgress(other)) if !other.is_cancelled() => {
+            Some(CachedConversion::Ready(entry)) => return FormClaim::Ready(entry.clone()),
+            Some(CachedConversion::InProgress(other)) if !other.is_cancelled() => {
                 return FormClaim::InProgress(other.clone());
             }
             _ => {}
         }
         // Forms of earlier revisions of the definition are no longer needed.
-        others.retain(|(other, _)| other.since == form.since && *other != form);
-        others.push((form, OtherForm::InProgress(token.clone())));
+        others.retain(|(other, _)| {
+            other.definition_revision == form.definition_revision && *other != form
+        });
+        others.push((form, CachedConversion::InProgress(token.clone())));
         FormClaim::Granted
     }
 
@@ -119,13 +121,15 @@ impl Entry {
         memory: &ConversionMemoryBudget,
     ) {
         let has_grown = entry.forms.as_ref().is_some_and(|f| f.growth.is_some());
-        if has_grown && !memory.has_room_to_keep() {
+        if has_grown && !memory.has_room_to_cache() {
             return;
         }
         if let Some(forms) = &self.forms {
-            let mut others = forms.others.lock();
-            others.retain(|(other, _)| other.since == form.since && *other != form);
-            others.push((form, OtherForm::Ready(entry.clone())));
+            let mut others = forms.conversions.lock();
+            others.retain(|(other, _)| {
+                other.definition_revision == form.definition_revision && *other != form
+            });
+            others.push((form, CachedConversion::Ready(entry.clone())));
         }
     }
 }

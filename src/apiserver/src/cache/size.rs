@@ -9,7 +9,12 @@ const COUNTED_OBJECTS_MAX: usize = 1000;
 
 impl Cache {
     /// Sums the bytes of the objects in a namespace (all namespaces if empty), stopping at `objects_max` or `bytes_max`.
-    pub(crate) fn size(&self, namespace: &str, objects_max: usize, bytes_max: usize) -> usize {
+    pub(crate) fn object_bytes(
+        &self,
+        namespace: &str,
+        objects_max: usize,
+        bytes_max: usize,
+    ) -> usize {
         let inner = self.inner.read();
         let prefix = if namespace.is_empty() {
             String::new()
@@ -19,7 +24,7 @@ impl Cache {
         let objects = inner
             .entries
             .range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded))
-            .take_while(|(place, _)| place.starts_with(&prefix))
+            .take_while(|(object_key, _)| object_key.starts_with(&prefix))
             .take(objects_max.min(COUNTED_OBJECTS_MAX));
         let mut bytes = 0;
         for (_, entry) in objects {

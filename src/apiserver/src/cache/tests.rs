@@ -1,32 +1,36 @@
 //! Unit tests of the watch cache: selectors, slow watchers, expiry of old events, and reloads. No I/O.
 
-use kontiki_api::{fields, labels};
+use kontiki_api::{field_selector, labels};
 use kontiki_raft::{Op, Range, Store, Txn};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::feed::CacheFeed;
+use crate::cache_feed::CacheFeed;
 use crate::stored;
 use kontiki_registry::Strategy;
 
-struct Plain;
-impl Strategy for Plain {
+struct NodeNameStrategy;
+impl Strategy for NodeNameStrategy {
     fn selectable_fields(&self) -> &'static [&'static str] {
         &["spec.nodeName"]
     }
-    fn field<'a>(&self, object: &'a Value, _field: &str) -> Option<std::borrow::Cow<'a, str>> {
+    fn selectable_field_value<'a>(
+        &self,
+        object: &'a Value,
+        _field: &str,
+    ) -> Option<std::borrow::Cow<'a, str>> {
         Some(kontiki_api::object::text(object, &["spec", "nodeName"]).into())
     }
 }
 
-fn object(name: &str, app: &str, node: &str) -> bytes::Bytes {
+fn encoded_pod(name: &str, app: &str, node: &str) -> bytes::Bytes {
     let meta = json!({"name": name, "namespace": "ns", "labels": {"app": app}});
     stored::encode(
         &json!({"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": {"nodeName": node}}),
     )
 }
 
-async fn write(store: &dyn Store, name: &str, value: Option<bytes::Bytes>) {
+async fn put_or_delete_pod(store: &dyn Store, name: &str, value: Option<bytes::Bytes>) {
     let key = keys::object("/registry/core/pods/", "ns", name);
     let op = match value {
         Some(value) => Op::Put {
@@ -50,7 +54,7 @@ fn filter(labels: &str, fields: &str) -> Filter {
     Filter::new(
         "ns",
         l,
-        fields::Selector::parse(fields).expect("fields"),
+        field_selector::Selector::parse(fields).expect("fields"),
         false,
     )
 }
@@ -80,19 +84,19 @@ async fn events_follow_the_selectors_of_each_watcher() {
     let store = kontiki_raft::memory();
     let cache = Arc::new(Cache::new(
         "/registry/core/pods/".into(),
-        SharedStrategy::BuiltIn(&Plain),
+        SharedStrategy::BuiltIn(&NodeNameStrategy),
     ));
-    write(&store, "a", Some(object("a", "x", ""))).await;
+    put_or_delete_pod(&store, "a", Some(encoded_pod("a", "x", ""))).await;
     let feed = Arc::new(CacheFeed::new([cache.clone()], Arc::default()));
     let _observation = store
         .observe(Range::prefix("/registry/"), feed)
         .expect("observed");
 
     let mut by_label = cache
-        .subscribe(filter("app=x", ""), WatchStart::State, 1)
+        .subscribe(filter("app=x", ""), WatchStart::InitialState, 1)
         .expect("watch");
     let mut by_node = cache
-        .subscribe(filter("", "spec.nodeName=n1"), WatchStart::State, 1)
+        .subscribe(filter("", "spec.nodeName=n1"), WatchStart::InitialState, 1)
         .expect("watch");
     let mut by_name = cache
         .subscribe(filter("", "metadata.name=b"), WatchStart::After(1), 1)
@@ -100,11 +104,11 @@ async fn events_follow_the_selectors_of_each_watcher() {
     assert_eq!(by_label.backlog.len(), 1);
     assert_eq!(by_node.backlog.len(), 0);
 
-    write(&store, "a", Some(object("a", "x", "n1"))).await;
-    write(&store, "a", Some(object("a", "y", "n1"))).await;
-    write(&store, "a", Some(object("a", "y", "n2"))).await;
-    write(&store, "b", Some(object("b", "x", "n2"))).await;
-    write(&store, "b", None).await;
+    put_or_delete_pod(&store, "a", Some(encoded_pod("a", "x", "n1"))).await;
+    put_or_delete_pod(&store, "a", Some(encoded_pod("a", "y", "n1"))).await;
+    put_or_delete_pod(&store, "a", Some(encoded_pod("a", "y", "n2"))).await;
+    put_or_delete_pod(&store, "b", Some(encoded_pod("b", "x", "n2"))).await;
+    put_or_delete_pod(&store, "b", None).await;
 
     use EventKind::{Added, Deleted, Modified};
     let name = |k, n: &str, r| (k, n.to_owned(), r);
@@ -130,9 +134,9 @@ async fn events_follow_the_selectors_of_each_watcher() {
         [name(Added, "b", 5), name(Deleted, "b", 6)]
     );
     assert_eq!(cache.len(), 1);
-    assert_eq!(cache.watchers(), 3);
+    assert_eq!(cache.watcher_count(), 3);
     drop(by_label);
-    assert_eq!(cache.watchers(), 2);
+    assert_eq!(cache.watcher_count(), 2);
 
     let late = cache
         .subscribe(filter("", ""), WatchStart::After(3), 6)
@@ -157,7 +161,7 @@ async fn slow_watchers_are_ended_and_old_events_are_dropped() {
     let store = kontiki_raft::memory();
     let cache = Arc::new(Cache::new(
         "/registry/core/pods/".into(),
-        SharedStrategy::BuiltIn(&Plain),
+        SharedStrategy::BuiltIn(&NodeNameStrategy),
     ));
     let _observation = store
         .observe(
@@ -166,14 +170,14 @@ async fn slow_watchers_are_ended_and_old_events_are_dropped() {
         )
         .expect("observed");
     let mut slow = cache
-        .subscribe(filter("", ""), WatchStart::State, 0)
+        .subscribe(filter("", ""), WatchStart::InitialState, 0)
         .expect("watch");
-    for _ in 0..=RING_EVENTS_MAX {
-        write(&store, "a", Some(object("a", "x", ""))).await;
+    for _ in 0..=RECENT_EVENTS_MAX {
+        put_or_delete_pod(&store, "a", Some(encoded_pod("a", "x", ""))).await;
     }
     assert_eq!(drain(&mut slow).len(), WATCHER_QUEUE_EVENTS_MAX);
     assert!(slow.queue.recv().await.is_none(), "the queue was closed");
-    assert_eq!(cache.inner.read().ring.len(), RING_EVENTS_MAX);
+    assert_eq!(cache.inner.read().recent_events.len(), RECENT_EVENTS_MAX);
     assert!(
         cache
             .subscribe(filter("", ""), WatchStart::After(0), 0)
@@ -182,7 +186,7 @@ async fn slow_watchers_are_ended_and_old_events_are_dropped() {
 }
 
 /// A stored object at a revision.
-fn kv(name: &str, value: bytes::Bytes, revision: u64) -> KeyValue {
+fn stored_pod(name: &str, value: bytes::Bytes, revision: u64) -> KeyValue {
     KeyValue {
         key: keys::object("/registry/core/pods/", "ns", name),
         value,
@@ -196,34 +200,34 @@ async fn a_reload_ends_watches_and_expires_older_revisions() {
     use kontiki_raft::{Observer, Revision, StatePart};
     let cache = Arc::new(Cache::new(
         "/registry/core/pods/".into(),
-        SharedStrategy::BuiltIn(&Plain),
+        SharedStrategy::BuiltIn(&NodeNameStrategy),
     ));
     let other = Arc::new(Cache::new(
         "/registry/core/nodes/".into(),
-        SharedStrategy::BuiltIn(&Plain),
+        SharedStrategy::BuiltIn(&NodeNameStrategy),
     ));
     let feed = CacheFeed::new([cache.clone(), other.clone()], Arc::default());
-    let kept = kv("kept", object("kept", "x", ""), 3);
+    let kept = stored_pod("kept", encoded_pod("kept", "x", ""), 3);
     let first = [
-        kv("changed", object("changed", "x", ""), 2),
-        kv("gone", object("gone", "x", ""), 4),
+        stored_pod("changed", encoded_pod("changed", "x", ""), 2),
+        stored_pod("gone", encoded_pod("gone", "x", ""), 4),
         kept.clone(),
     ];
-    feed.replace(vec![Box::new(first.into_iter())], Revision(5));
+    feed.replace_state(vec![Box::new(first.into_iter())], Revision(5));
     let before = cache.get("ns", "kept").expect("it is there");
     let mut watch = cache
         .subscribe(filter("", ""), WatchStart::After(5), 5)
         .expect("watch");
 
     let second = [
-        kv("changed", object("changed", "y", ""), 40),
+        stored_pod("changed", encoded_pod("changed", "y", ""), 40),
         kept,
-        kv("new", object("new", "x", ""), 30),
+        stored_pod("new", encoded_pod("new", "x", ""), 30),
     ];
     let [changed, rest @ ..] = second;
     let parts: Vec<StatePart<'_>> =
         vec![Box::new([changed].into_iter()), Box::new(rest.into_iter())];
-    feed.replace(parts, Revision(50));
+    feed.replace_state(parts, Revision(50));
 
     assert!(watch.queue.recv().await.is_none(), "the watch has ended");
     let names: Vec<(Box<str>, u64)> = cache
@@ -255,11 +259,11 @@ async fn a_reload_ends_watches_and_expires_older_revisions() {
     let change = Change {
         revision: Revision(51),
         key: keys::object("/registry/core/pods/", "ns", "gone"),
-        value: Some(object("gone", "x", "")),
+        value: Some(encoded_pod("gone", "x", "")),
         previous: None,
         create_revision: Revision(51),
     };
-    feed.applied(&[Arc::new(change)]);
+    feed.apply_changes(&[Arc::new(change)]);
     assert_eq!(
         drain(&mut watch),
         [(EventKind::Added, "gone".to_owned(), 51)],

@@ -20,10 +20,10 @@ struct Watcher {
 pub(super) struct Watchers {
     next_id: u64,
     scopes: HashMap<u64, Scope>,
-    all: Vec<Watcher>,
+    unindexed: Vec<Watcher>,
     by_namespace: HashMap<Box<str>, Vec<Watcher>>,
     /// Watchers of a single object, by `NAMESPACE/NAME` or, if it is cluster-scoped, `NAME`.
-    by_place: HashMap<Box<str>, Vec<Watcher>>,
+    by_object_key: HashMap<Box<str>, Vec<Watcher>>,
     by_node: HashMap<Box<str>, Vec<Watcher>>,
 }
 
@@ -36,16 +36,20 @@ impl Watchers {
     pub(super) fn add(&mut self, filter: Filter, queue: mpsc::Sender<Delivery>) -> u64 {
         self.next_id += 1;
         let id = self.next_id;
-        let scope = filter.scope();
+        let scope = filter.index_scope();
         let watcher = Watcher { id, filter, queue };
         match &scope {
-            Scope::All => self.all.push(watcher),
+            Scope::All => self.unindexed.push(watcher),
             Scope::Namespace(k) => self
                 .by_namespace
                 .entry(k.clone())
                 .or_default()
                 .push(watcher),
-            Scope::Place(k) => self.by_place.entry(k.clone()).or_default().push(watcher),
+            Scope::Object(k) => self
+                .by_object_key
+                .entry(k.clone())
+                .or_default()
+                .push(watcher),
             Scope::Node(k) => self.by_node.entry(k.clone()).or_default().push(watcher),
         }
         self.scopes.insert(id, scope);
@@ -62,9 +66,9 @@ impl Watchers {
             }
         };
         match self.scopes.remove(&id) {
-            Some(Scope::All) => self.all.retain(|w| w.id != id),
+            Some(Scope::All) => self.unindexed.retain(|w| w.id != id),
             Some(Scope::Namespace(k)) => drop_from(&mut self.by_namespace, k),
-            Some(Scope::Place(k)) => drop_from(&mut self.by_place, k),
+            Some(Scope::Object(k)) => drop_from(&mut self.by_object_key, k),
             Some(Scope::Node(k)) => drop_from(&mut self.by_node, k),
             None => {}
         }
@@ -85,16 +89,16 @@ impl Watchers {
         let Some(object) = event.new.as_ref().or(event.old.as_ref()) else {
             return;
         };
-        offer(&mut self.all, event);
+        send_to_matching_watchers(&mut self.unindexed, event);
         if let Some(list) = self.by_namespace.get_mut(&object.namespace) {
-            offer(list, event);
+            send_to_matching_watchers(list, event);
         }
-        if !self.by_place.is_empty()
+        if !self.by_object_key.is_empty()
             && let Some(list) = self
-                .by_place
+                .by_object_key
                 .get_mut(keys::namespaced_name(&object.namespace, &object.name).as_str())
         {
-            offer(list, event);
+            send_to_matching_watchers(list, event);
         }
         if !self.by_node.is_empty() {
             let node = |e: &Option<Arc<super::Entry>>| {
@@ -108,7 +112,7 @@ impl Watchers {
                 .chain(old.iter().filter(|o| Some(*o) != new.as_ref()))
             {
                 if let Some(list) = self.by_node.get_mut(name.as_str()) {
-                    offer(list, event);
+                    send_to_matching_watchers(list, event);
                 }
             }
         }
@@ -116,7 +120,7 @@ impl Watchers {
 }
 
 /// Watchers with a full queue are removed: their streams end, and the clients resume from their last resourceVersion.
-fn offer(list: &mut Vec<Watcher>, event: &Arc<Event>) {
+fn send_to_matching_watchers(list: &mut Vec<Watcher>, event: &Arc<Event>) {
     list.retain(|w| {
         let Some(delivery) = w.filter.delivery(event) else {
             return true;

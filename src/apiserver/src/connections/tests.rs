@@ -5,17 +5,17 @@ use super::*;
 fn limits() -> ConnectionLimits {
     ConnectionLimits {
         total: 10,
-        by_address: 6,
-        unauthenticated_by_address: 3,
+        per_address: 6,
+        unauthenticated_per_address: 3,
         ..ConnectionLimits::default()
     }
 }
 
-struct Opened(Arc<Connections>, CancellationToken);
+struct TestConnections(Arc<Connections>, CancellationToken);
 
-impl Opened {
-    fn new() -> Opened {
-        Opened(
+impl TestConnections {
+    fn new() -> TestConnections {
+        TestConnections(
             Connections::new(limits(), &Metrics::default()),
             CancellationToken::new(),
         )
@@ -25,7 +25,7 @@ impl Opened {
         self.0.open(address.parse().expect("an address"), &self.1)
     }
 
-    fn authenticated(&self, address: &str) -> OpenConnection {
+    fn open_authenticated(&self, address: &str) -> OpenConnection {
         let opened = self.open(address).expect("there is room");
         opened.connection().set_authenticated();
         opened
@@ -34,94 +34,105 @@ impl Opened {
 
 #[tokio::test(start_paused = true)]
 async fn unauthenticated_connections_are_evicted_for_others_of_their_address() {
-    let all = Opened::new();
-    let first = all.open("10.0.0.1").expect("there is room");
-    let _others: Vec<_> = (0..2).map(|_| all.open("10.0.0.1")).collect();
+    let connections = TestConnections::new();
+    let first = connections.open("10.0.0.1").expect("there is room");
+    let _others: Vec<_> = (0..2).map(|_| connections.open("10.0.0.1")).collect();
     assert!(
-        all.open("10.0.0.1").is_none(),
+        connections.open("10.0.0.1").is_none(),
         "each has some time to authenticate"
     );
-    assert!(all.open("10.0.0.2").is_some());
+    assert!(connections.open("10.0.0.2").is_some());
     tokio::time::advance(Duration::from_secs(4)).await;
-    let late = all
+    let late = connections
         .open("10.0.0.1")
         .expect("the oldest connection is evicted");
-    assert!(first.closed().is_cancelled() && !late.closed().is_cancelled());
+    assert!(first.close_token().is_cancelled() && !late.close_token().is_cancelled());
     drop(first);
     late.connection().set_authenticated();
     assert!(
-        all.open("10.0.0.1").is_some(),
+        connections.open("10.0.0.1").is_some(),
         "authenticated ones do not count"
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_address_cannot_take_all_connections() {
-    let all = Opened::new();
-    let greedy: Vec<_> = (0..6).map(|_| all.authenticated("10.0.0.1")).collect();
+    let connections = TestConnections::new();
+    let greedy: Vec<_> = (0..6)
+        .map(|_| connections.open_authenticated("10.0.0.1"))
+        .collect();
     let requests: Vec<_> = greedy
         .iter()
         .map(|c| c.connection().begin_request())
         .collect();
-    assert!(all.open("10.0.0.1").is_none(), "all are in use");
+    assert!(connections.open("10.0.0.1").is_none(), "all are in use");
     drop(requests);
-    let seventh = all.authenticated("10.0.0.1");
+    let seventh = connections.open_authenticated("10.0.0.1");
     assert_eq!(
-        greedy.iter().filter(|c| c.closed().is_cancelled()).count(),
+        greedy
+            .iter()
+            .filter(|c| c.close_token().is_cancelled())
+            .count(),
         1
     );
     let kubelets: Vec<_> = (2..8)
-        .map(|n| all.authenticated(&format!("10.0.0.{n}")))
+        .map(|n| connections.open_authenticated(&format!("10.0.0.{n}")))
         .collect();
-    let closed = greedy.iter().filter(|c| c.closed().is_cancelled()).count();
+    let closed = greedy
+        .iter()
+        .filter(|c| c.close_token().is_cancelled())
+        .count();
     assert_eq!(
         closed, 3,
         "connections of the largest client are evicted for the other clients"
     );
-    assert!(!kubelets.iter().any(|c| c.closed().is_cancelled()));
+    assert!(!kubelets.iter().any(|c| c.close_token().is_cancelled()));
     drop((greedy, seventh, kubelets));
-    assert!(all.0.by_address.lock().is_empty());
+    assert!(connections.0.by_address.lock().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_subnet_is_one_client() {
-    let all = Opened::new();
+async fn an_ipv6_subnet_counts_as_one_client() {
+    let connections = TestConnections::new();
     let _three: Vec<_> = (1..4)
-        .map(|n| all.open(&format!("2001:db8::{n}")))
+        .map(|n| connections.open(&format!("2001:db8::{n}")))
         .collect();
-    assert!(all.open("2001:db8::9:9:9:9").is_none());
-    assert!(all.open("2001:db8:0:1::1").is_some());
+    assert!(connections.open("2001:db8::9:9:9:9").is_none());
+    assert!(connections.open("2001:db8:0:1::1").is_some());
     assert_eq!(
-        client_of("::ffff:10.0.0.1".parse().expect("an address")).to_string(),
+        client_key("::ffff:10.0.0.1".parse().expect("an address")).to_string(),
         "10.0.0.1"
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn unused_connections_close() {
-    let all = Opened::new();
+    let connections = TestConnections::new();
     let (idle, busy, unread) = (
-        all.authenticated("10.0.0.1"),
-        all.authenticated("10.0.0.1"),
-        all.authenticated("10.0.0.1"),
+        connections.open_authenticated("10.0.0.1"),
+        connections.open_authenticated("10.0.0.1"),
+        connections.open_authenticated("10.0.0.1"),
     );
     let _request = busy.connection().begin_request();
     let _response = unread.connection().begin_request();
-    let sent = unread.connection().begin_sending();
-    sent.store(now_ms(all.0.started), Ordering::Relaxed);
-    let closed = || [&idle, &busy, &unread].map(|c| c.closed().is_cancelled());
+    let sent = unread.connection().track_response();
+    sent.store(now_ms(connections.0.started), Ordering::Relaxed);
+    let closed = || [&idle, &busy, &unread].map(|c| c.close_token().is_cancelled());
     tokio::time::advance(Duration::from_secs(59)).await;
-    all.0.close_unused();
+    connections.0.close_unused();
     assert_eq!(closed(), [false, false, false]);
     tokio::time::advance(Duration::from_secs(40)).await;
-    all.0.close_unused();
+    connections.0.close_unused();
     assert_eq!(closed(), [true, false, true]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn unfinished_headers_close_a_connection_earlier_than_idleness() {
-    let all = Opened::new();
-    let (idle, stalled) = (all.authenticated("10.0.0.1"), all.authenticated("10.0.0.1"));
+    let connections = TestConnections::new();
+    let (idle, stalled) = (
+        connections.open_authenticated("10.0.0.1"),
+        connections.open_authenticated("10.0.0.1"),
+    );
     for opened in [&idle, &stalled] {
         opened.connection().record_bytes_received();
         let _request = opened.connection().begin_request();
@@ -132,6 +143,6 @@ async fn unfinished_headers_close_a_connection_earlier_than_idleness() {
         stalled.connection().record_bytes_received();
         tokio::time::advance(Duration::from_secs(10)).await;
     }
-    all.0.close_unused();
-    assert!(stalled.closed().is_cancelled() && !idle.closed().is_cancelled());
+    connections.0.close_unused();
+    assert!(stalled.close_token().is_cancelled() && !idle.close_token().is_cancelled());
 }

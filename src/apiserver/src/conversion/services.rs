@@ -23,7 +23,7 @@ impl ServiceReader {
         }
     }
 
-    fn each_of(&self, plural: &str, filter: &Filter, visit: &mut dyn FnMut(&Value)) {
+    fn for_each_matching(&self, plural: &str, filter: &Filter, visit: &mut dyn FnMut(&Value)) {
         let entries = self.cache(plural).map(|c| c.snapshot(filter).entries);
         let entries = entries.into_iter().flatten();
         entries.for_each(|entry| visit(&entry.decode()));
@@ -35,18 +35,18 @@ impl ObjectReader for ServiceReader {
         Some(self.cache(plural)?.get(namespace, name)?.decode())
     }
 
-    fn each(&self, _group: &str, plural: &str, visit: &mut dyn FnMut(&Value)) {
-        self.each_of(plural, &Filter::default(), visit);
+    fn for_each(&self, _group: &str, plural: &str, visit: &mut dyn FnMut(&Value)) {
+        self.for_each_matching(plural, &Filter::default(), visit);
     }
 
-    fn each_in_namespace(
+    fn for_each_in_namespace(
         &self,
         _group: &str,
         plural: &str,
         namespace: &str,
         visit: &mut dyn FnMut(&Value),
     ) {
-        self.each_of(plural, &Filter::namespaced(namespace), visit);
+        self.for_each_matching(plural, &Filter::namespaced(namespace), visit);
     }
 
     fn any_pod_on_node(

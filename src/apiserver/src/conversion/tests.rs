@@ -6,24 +6,24 @@ use kontiki_raft::{KeyValue, Observer, Revision, StatePart};
 use serde_json::json;
 
 use super::*;
-use crate::feed::CacheFeed;
+use crate::cache_feed::CacheFeed;
 use crate::keys;
 use crate::metrics::WebhookMetrics;
 use crate::served_kinds::ServedKinds;
 use crate::service_endpoints::{EndpointDialer, ServiceEndpoint, Stream};
 use crate::stored;
 
-struct NoPods;
+struct FailingDialer;
 
 #[async_trait]
-impl EndpointDialer for NoPods {
+impl EndpointDialer for FailingDialer {
     async fn dial(&self, _: &ServiceEndpoint) -> Result<Box<dyn Stream>, String> {
         Err("there is no network".into())
     }
 }
 
-fn kv(group: &str, plural: &str, object: &Value, revision: u64) -> KeyValue {
-    let prefix = keys::resource(group, plural);
+fn stored_object(group: &str, plural: &str, object: &Value, revision: u64) -> KeyValue {
+    let prefix = keys::resource_prefix(group, plural);
     let name = kontiki_api::object::name(object);
     KeyValue {
         key: keys::object(&prefix, "", name),
@@ -44,12 +44,12 @@ fn definition(color: &str, revision: u64) -> KeyValue {
     let conditions = json!([{"type": "Established", "status": "True"}]);
     let object = json!({"metadata": {"name": "as.example.com"}, "spec": spec, "status": {"conditions": conditions}});
     let plural = "customresourcedefinitions";
-    kv("apiextensions.k8s.io", plural, &object, revision)
+    stored_object("apiextensions.k8s.io", plural, &object, revision)
 }
 
-fn a(name: &str, revision: u64) -> KeyValue {
+fn custom_object(name: &str, revision: u64) -> KeyValue {
     let object = json!({"apiVersion": "example.com/v1", "kind": "A", "metadata": {"name": name}});
-    kv("example.com", "as", &object, revision)
+    stored_object("example.com", "as", &object, revision)
 }
 
 /// The caches of one master, with their converter.
@@ -62,14 +62,14 @@ struct Caches {
 impl Caches {
     fn new() -> Caches {
         let kinds = ServedKinds::new(&Arc::default(), &Arc::default(), &Arc::default());
-        let feed = CacheFeed::new(kinds.built_in_caches(), kinds.custom().clone());
+        let feed = CacheFeed::new(kinds.built_in_caches(), kinds.custom_kinds().clone());
         let client = WebhookClient {
-            pods: Arc::new(NoPods),
+            dialer: Arc::new(FailingDialer),
             tasks: Tasks::default(),
             metrics: WebhookMetrics::new(&Metrics::default()),
         };
         let cache = |group, plural| {
-            let kind = kinds.stored(group, plural).expect("it is built in");
+            let kind = kinds.storage_kind(group, plural).expect("it is built in");
             kind.cache.clone()
         };
         let slices = cache("discovery.k8s.io", "endpointslices");
@@ -83,7 +83,7 @@ impl Caches {
 
     fn load(&self, state: Vec<KeyValue>, revision: u64) {
         let part: StatePart<'_> = Box::new(state.into_iter());
-        self.feed.replace(vec![part], Revision(revision));
+        self.feed.replace_state(vec![part], Revision(revision));
     }
 
     fn kind(&self) -> Arc<Kind> {
@@ -91,34 +91,51 @@ impl Caches {
         kind.expect("it is served")
     }
 
-    fn stored(&self) -> Vec<Arc<Entry>> {
+    fn stored_entries(&self) -> Vec<Arc<Entry>> {
         let all = crate::cache::Filter::default();
         self.kind().cache.snapshot(&all).entries
     }
 
-    async fn converted(&self) -> Vec<Arc<Entry>> {
-        let converted = self.converter.convert(&self.kind(), self.stored()).await;
+    async fn converted_entries(&self) -> Vec<Arc<Entry>> {
+        let converted = self
+            .converter
+            .convert(&self.kind(), self.stored_entries())
+            .await;
         converted.expect("no webhook is involved")
     }
 }
 
 #[tokio::test]
-async fn a_snapshot_on_a_running_master_brings_new_defaults() {
+async fn reloading_a_changed_definition_applies_its_new_defaults() {
     let caches = Caches::new();
     let colors = |entries: &[Arc<Entry>]| -> Vec<String> {
         let colors = entries.iter().map(|e| e.decode()["color"].to_string());
         colors.collect()
     };
 
-    caches.load(vec![definition("red", 2), a("kept", 3), a("changed", 4)], 5);
-    assert_eq!(colors(&caches.converted().await), ["\"red\"", "\"red\""]);
     caches.load(
-        vec![definition("blue", 7), a("kept", 3), a("changed", 8)],
+        vec![
+            definition("red", 2),
+            custom_object("kept", 3),
+            custom_object("changed", 4),
+        ],
+        5,
+    );
+    assert_eq!(
+        colors(&caches.converted_entries().await),
+        ["\"red\"", "\"red\""]
+    );
+    caches.load(
+        vec![
+            definition("blue", 7),
+            custom_object("kept", 3),
+            custom_object("changed", 8),
+        ],
         9,
     );
-    let first = caches.converted().await;
+    let first = caches.converted_entries().await;
     assert_eq!(colors(&first), ["\"blue\"", "\"blue\""]);
-    let second = caches.converted().await;
+    let second = caches.converted_entries().await;
     let is_same = first.iter().zip(&second).all(|(a, b)| Arc::ptr_eq(a, b));
     assert!(is_same, "each object is converted once");
 }
@@ -128,15 +145,17 @@ async fn large_defaults_take_a_limited_amount_of_memory() {
     const DEFAULT_BYTES: usize = 5 << 20;
     const OBJECTS: u64 = 16;
     let caches = Caches::new();
-    let names = (0..OBJECTS).map(|i| a(&format!("a{i}"), 3 + i));
+    let names = (0..OBJECTS).map(|i| custom_object(&format!("a{i}"), 3 + i));
     let definition = definition(&"x".repeat(DEFAULT_BYTES), 2);
     let state = std::iter::once(definition).chain(names);
     caches.load(state.collect(), 2 + OBJECTS);
 
     let kind = caches.kind();
-    let (custom, form) = kind.custom_form().expect("it is a custom resource");
+    let (custom, form) = kind
+        .custom_resource_and_form()
+        .expect("it is a custom resource");
     let id = form.form_id("v1");
-    let (mut entries, all) = (caches.stored(), [0, 1, 2]);
+    let (mut entries, all) = (caches.stored_entries(), [0, 1, 2]);
     let batch = caches
         .converter
         .convert_batch(&mut entries, &all, id, (custom, form));
@@ -147,11 +166,11 @@ async fn large_defaults_take_a_limited_amount_of_memory() {
     );
     drop(entries);
 
-    let converted = caches.converted().await;
+    let converted = caches.converted_entries().await;
     let are_large = converted.iter().all(|e| e.bytes().len() > DEFAULT_BYTES);
     assert!(are_large && converted.len() == 16);
     drop(converted);
-    let stored = caches.stored();
+    let stored = caches.stored_entries();
     let kept = stored
         .iter()
         .filter(|e| e.cached_form(id).is_some())

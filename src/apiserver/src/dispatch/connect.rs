@@ -29,8 +29,8 @@ impl Dispatcher {
             name: &path.name,
         };
         let call =
-            RequestContext::new(request.user, WriteOptions::default()).audited(request.audit);
-        let options = options(subresource.kind, path, request.query);
+            RequestContext::new(request.user, WriteOptions::default()).with_audit(request.audit);
+        let options = connect_options(subresource.kind, path, request.query);
         let engine = &self.engine;
         engine
             .admit_connection(target, subresource.name, options, &call)
@@ -39,12 +39,12 @@ impl Dispatcher {
 }
 
 /// The options of a connection as an object, such as `PodExecOptions`.
-fn options(kind: &str, path: &ResourcePath, query: &Query) -> Value {
+fn connect_options(kind: &str, path: &ResourcePath, query: &Query) -> Value {
     let mut options = Map::new();
     options.insert("kind".into(), kind.into());
     options.insert("apiVersion".into(), "v1".into());
     if path.subresource == "proxy" {
-        options.insert("path".into(), path.rest.as_str().into());
+        options.insert("path".into(), path.trailing_path.as_str().into());
         return Value::Object(options);
     }
     for flag in ["stdin", "stdout", "stderr", "tty"] {
@@ -74,12 +74,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_have_the_form_of_their_kind() {
+    fn query_parameters_become_the_fields_of_the_options_kind() {
         let path = |p| {
             let path = ResourcePath::parse(p).expect("an unambiguous path");
             path.expect("a resource")
         };
-        let options_for = |kind, p, query| options(kind, &path(p), &Query::parse(Some(query)));
+        let options_for =
+            |kind, p, query| connect_options(kind, &path(p), &Query::parse(Some(query)));
         let exec = options_for(
             "PodExecOptions",
             "/api/v1/namespaces/a/pods/p/exec",

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_api::{ApiError, Reason};
 use kontiki_registry::CustomResource;
-use kontiki_schema::{Decoded, Expected, Schema, protobuf};
+use kontiki_schema::{Decoded, ExpectedKind, Schema, protobuf};
 use serde_json::Value;
 
 use crate::kind::Kind;
@@ -28,7 +28,7 @@ pub(super) fn decode(
     content_type: &str,
     bytes: &Bytes,
     schema: &Schema,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
     let Decoded { value, warnings } = match media_type(content_type) {
@@ -36,7 +36,7 @@ pub(super) fn decode(
             kontiki_schema::decode(bytes, schema, expected, validation.into())?
         }
         "application/yaml" => {
-            let v = yaml(bytes)?;
+            let v = parse_yaml(bytes)?;
             kontiki_schema::decode_value(v, &[], bytes, schema, expected, validation.into())?
         }
         protobuf::MEDIA_TYPE => {
@@ -48,7 +48,7 @@ pub(super) fn decode(
     Ok((value, warnings))
 }
 
-fn yaml(bytes: &[u8]) -> Result<Value, ApiError> {
+fn parse_yaml(bytes: &[u8]) -> Result<Value, ApiError> {
     kontiki_schema::yaml::parse(bytes)
         .map_err(|e| ApiError::bad_request(format!("error converting YAML to JSON: yaml: {e}")))
 }
@@ -60,8 +60,8 @@ pub(super) fn object(
     bytes: &Bytes,
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
-    let expected = schemas::expected(kind.resource);
-    let (mut decoded, warnings) = match kind.custom() {
+    let expected = schemas::expected_gvk(kind.resource);
+    let (mut decoded, warnings) = match kind.custom_resource() {
         None => decode(content_type, bytes, kind.schema(), expected, validation)?,
         Some(custom) => decode_custom(custom, content_type, bytes, expected, validation)?,
     };
@@ -78,7 +78,7 @@ fn decode_custom(
     resource: &CustomResource,
     content_type: &str,
     bytes: &Bytes,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
     let (value, duplicates) = match media_type(content_type) {
@@ -90,7 +90,7 @@ fn decode_custom(
             })?;
             (parsed.value, parsed.duplicates)
         }
-        "application/yaml" => (yaml(bytes)?, Vec::new()),
+        "application/yaml" => (parse_yaml(bytes)?, Vec::new()),
         _ => return Err(unsupported_media_type()),
     };
     let schema = &resource.version().schema;
@@ -153,7 +153,7 @@ pub(super) fn patch_type(content_type: &str) -> Result<(PatchType, WriteVerb), A
 
 /// Checks that objects of the kind can be patched in this way: custom resources have no strategic merge patches.
 pub(super) fn check_patch_type(kind: &Kind, patch_type: PatchType) -> Result<(), ApiError> {
-    if patch_type == PatchType::Strategic && kind.custom().is_some() {
+    if patch_type == PatchType::Strategic && kind.custom_resource().is_some() {
         return Err(ApiError::new(
             Reason::UnsupportedMediaType,
             "the body of the request was in an unknown format - accepted media types include: application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml",
@@ -204,7 +204,7 @@ pub(super) fn delete_options(content_type: &str, bytes: &Bytes) -> Result<Delete
                 .map_err(|e| refuse(e.to_string()))?
                 .value
         }
-        "application/yaml" => yaml(bytes)?,
+        "application/yaml" => parse_yaml(bytes)?,
         protobuf::MEDIA_TYPE => {
             protobuf::decode(bytes)
                 .map_err(|e| ApiError::bad_request(e.to_string()))?

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use kontiki_api::{ApiError, catalogue, object};
 use kontiki_auth::serviceaccount::token_request;
-use kontiki_schema::Expected;
+use kontiki_schema::ExpectedKind;
 use kontiki_schema::managed::{self, WriteContext};
 use serde_json::{Value, json};
 
@@ -15,19 +15,19 @@ use crate::patches::Patch;
 use crate::schemas;
 use crate::table;
 
-const BINDING: Expected<'static> = Expected {
+const BINDING: ExpectedKind<'static> = ExpectedKind {
     group: "",
     version: "v1",
     kind: "Binding",
 };
-const EVICTION: Expected<'static> = Expected {
+const EVICTION: ExpectedKind<'static> = ExpectedKind {
     group: "policy",
     version: "v1",
     kind: "Eviction",
 };
 /// The `apiVersion` of evictions from older clients. The object is the same.
-const BETA: &[u8] = b"policy/v1beta1";
-const TOKEN_REQUEST: Expected<'static> = Expected {
+const EVICTION_V1BETA1: &[u8] = b"policy/v1beta1";
+const TOKEN_REQUEST: ExpectedKind<'static> = ExpectedKind {
     group: "authentication.k8s.io",
     version: "v1",
     kind: "TokenRequest",
@@ -39,34 +39,34 @@ impl Operation<'_> {
         method: &Method,
         body: RequestBody<'_>,
     ) -> Result<Reply, ApiError> {
-        let call = &self.call;
+        let call = &self.context;
         match (self.path.subresource.as_str(), method) {
             ("scale", &Method::GET) => {
                 let scale = self.engine.get_scale(self.target()).await?;
-                Ok(self.scale(scale))
+                Ok(self.scale_reply(scale))
             }
             ("scale", &Method::PUT) => {
-                let scale = self.read(body, SCALE).await?;
+                let scale = self.read_subresource_body(body, SCALE).await?;
                 let target = self.target();
                 let scale = self.engine.update_scale(target, scale, call).await?;
-                Ok(self.scale(scale))
+                Ok(self.scale_reply(scale))
             }
             ("scale", &Method::PATCH) => {
                 let patch = self.read_scale_patch(body).await?;
                 let target = self.target();
                 let scale = self.engine.patch_scale(target, &patch, call).await?;
-                Ok(self.scale(scale))
+                Ok(self.scale_reply(scale))
             }
             ("binding", _) => {
-                let binding = self.read(body, BINDING).await?;
+                let binding = self.read_subresource_body(body, BINDING).await?;
                 self.bind(&self.path.name, &binding).await
             }
             ("eviction", _) => {
                 let bytes = self.read_body(body).await?;
                 let eviction = match self.decode(&bytes, EVICTION, EVICTION) {
-                    Err(_) if contains(&bytes, BETA) => {
+                    Err(_) if contains(&bytes, EVICTION_V1BETA1) => {
                         let version = "v1beta1";
-                        let beta = Expected {
+                        let beta = ExpectedKind {
                             version,
                             ..EVICTION
                         };
@@ -75,10 +75,10 @@ impl Operation<'_> {
                     eviction => eviction?,
                 };
                 self.engine.evict(self.target(), &eviction, call).await?;
-                Ok(success())
+                Ok(success_status_reply())
             }
             ("token", _) => {
-                let mut request = self.read(body, TOKEN_REQUEST).await?;
+                let mut request = self.read_subresource_body(body, TOKEN_REQUEST).await?;
                 token_request::set_defaults(&mut request);
                 self.request_token(&request).await
             }
@@ -87,14 +87,23 @@ impl Operation<'_> {
     }
 
     /// A scale in the requested representation.
-    fn scale(&self, scale: Value) -> Reply {
+    fn scale_reply(&self, scale: Value) -> Reply {
         let now = self.engine.now();
-        let scale = table::transformed(&kontiki_registry::Scale, scale, &self.accepted, now);
+        let scale = table::transformed(
+            &kontiki_registry::Scale,
+            scale,
+            &self.accepted_media_type,
+            now,
+        );
         Reply::Value(StatusCode::OK, scale)
     }
 
     /// The object in the body, checked against the schema of the subresource and defaulted.
-    async fn read(&self, body: RequestBody<'_>, expected: Expected<'_>) -> Result<Value, ApiError> {
+    async fn read_subresource_body(
+        &self,
+        body: RequestBody<'_>,
+        expected: ExpectedKind<'_>,
+    ) -> Result<Value, ApiError> {
         self.decode(&self.read_body(body).await?, expected, expected)
     }
 
@@ -102,14 +111,14 @@ impl Operation<'_> {
     fn decode(
         &self,
         bytes: &Bytes,
-        kind: Expected<'_>,
-        expected: Expected<'_>,
+        kind: ExpectedKind<'_>,
+        expected: ExpectedKind<'_>,
     ) -> Result<Value, ApiError> {
         let schema = schemas::for_kind(kind.group, kind.version, kind.kind);
-        let validation = self.call.options.field_validation;
+        let validation = self.context.options.field_validation;
         let (mut object, warnings) =
             decode::decode(self.content_type, bytes, schema, expected, validation)?;
-        self.call.warn(warnings);
+        self.context.warn(warnings);
         kontiki_schema::default(schema, &mut object);
         Ok(object)
     }
@@ -118,7 +127,7 @@ impl Operation<'_> {
     async fn read_scale_patch(&self, body: RequestBody<'_>) -> Result<Patch, ApiError> {
         let (patch_type, _) = decode::patch_type(self.content_type)?;
         let bytes = self.read_body(body).await?;
-        let validation = self.call.options.field_validation;
+        let validation = self.context.options.field_validation;
         if patch_type != PatchType::Apply {
             return decode::patch(patch_type, bytes, validation).map(|(patch, _)| patch);
         }
@@ -135,8 +144,8 @@ impl Operation<'_> {
             namespace: &self.path.namespace,
             name: pod,
         };
-        self.engine.bind(target, binding, &self.call).await?;
-        Ok(success())
+        self.engine.bind(target, binding, &self.context).await?;
+        Ok(success_status_reply())
     }
 
     async fn request_token(&self, request: &Value) -> Result<Reply, ApiError> {
@@ -150,23 +159,23 @@ impl Operation<'_> {
         let target = self.target();
         let mut request = self
             .engine
-            .admit_subresource(target, "token", request, &self.call)
+            .admit_subresource(target, "token", request, &self.context)
             .await?;
         let account = self.engine.get(target, None).await?.decode();
-        let (manager, now) = (&self.call.options.field_manager, self.engine.now());
+        let (manager, now) = (&self.context.options.field_manager, self.engine.now());
         let context = WriteContext {
             manager,
             api_version: "authentication.k8s.io/v1",
             subresource: "token",
             now: &object::time_text(now),
-            ignored: None,
-            versions: &[],
+            ignored_fields: None,
+            other_version_changes: &[],
         };
         let request_kind = TOKEN_REQUEST;
         let schema = schemas::for_kind(request_kind.group, request_kind.version, request_kind.kind);
-        managed::on_write(schema, None, &mut request, &context);
+        managed::update_managed_fields(schema, None, &mut request, &context);
         let issued = self.tokens.issue(&account, &request)?;
-        self.call.warn(Vec::from_iter(issued.warning));
+        self.context.warn(Vec::from_iter(issued.warning));
         Ok(Reply::Value(StatusCode::CREATED, issued.request))
     }
 }
@@ -175,7 +184,7 @@ fn contains(text: &[u8], part: &[u8]) -> bool {
     text.windows(part.len()).any(|w| w == part)
 }
 
-fn success() -> Reply {
+fn success_status_reply() -> Reply {
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
     Reply::Value(StatusCode::CREATED, status)
 }

@@ -60,7 +60,7 @@ pub(super) struct CurrentKeys {
 /// The keys that a master has in memory.
 pub(super) struct Keyring {
     store: Arc<dyn Store>,
-    masters_key: EncryptionKey,
+    key_encryption_key: EncryptionKey,
     /// All keys seen since startup, because the store's history may still need them.
     keys: RwLock<HashMap<KeyId, EncryptionKey>>,
     data_keys: RwLock<HashMap<DataKeyHeader, Arc<LessSafeKey>>>,
@@ -69,7 +69,7 @@ pub(super) struct Keyring {
 
 impl Keyring {
     /// `key_encryption_key` encrypts the cluster's keys in the store. All masters derive it from the peer CA.
-    pub(super) fn new(store: Arc<dyn Store>, masters_key: EncryptionKey) -> Keyring {
+    pub(super) fn new(store: Arc<dyn Store>, key_encryption_key: EncryptionKey) -> Keyring {
         let record = KeysRecord {
             version: VERSION,
             keys: Vec::new(),
@@ -77,7 +77,7 @@ impl Keyring {
         };
         Keyring {
             store,
-            masters_key,
+            key_encryption_key,
             keys: RwLock::default(),
             data_keys: RwLock::default(),
             current: RwLock::new(Arc::new(CurrentKeys {
@@ -102,12 +102,12 @@ impl Keyring {
         let Some(stored) = stored.filter(|kv| kv.mod_revision > current.revision) else {
             return Ok(current);
         };
-        let record = parse(&stored.value).map_err(unusable)?;
+        let record = parse(&stored.value).map_err(unusable_keys_error)?;
         for key in &record.keys {
-            let id: KeyId = key.id.parse().map_err(unusable)?;
+            let id: KeyId = key.id.parse().map_err(unusable_keys_error)?;
             if !self.keys.read().contains_key(&id) {
                 let key = self.decrypt_key(key).ok_or_else(|| {
-                    unusable(format!(
+                    unusable_keys_error(format!(
                         "key {id} was encrypted by masters with another peer-ca.key"
                     ))
                 })?;
@@ -119,8 +119,14 @@ impl Keyring {
             record,
             data_key: current.data_key.clone(),
         };
-        let newest = new.newest().ok_or_else(|| unusable("there are none"))?;
-        if new.data_key.as_ref().is_none_or(|k| k.id() != newest) {
+        let newest = new
+            .newest_key_id()
+            .ok_or_else(|| unusable_keys_error("there are none"))?;
+        if new
+            .data_key
+            .as_ref()
+            .is_none_or(|k| k.cluster_key_id() != newest)
+        {
             new.data_key = Some(self.new_data_key(newest)?);
         }
         let mut current = self.current.write();
@@ -131,14 +137,14 @@ impl Keyring {
     }
 
     /// Replaces a data key that has reached its limit of encrypted values.
-    pub(super) fn replace_data_key(&self, used: &Arc<CurrentKeys>) -> Result<(), StoreError> {
+    pub(super) fn replace_data_key(&self, exhausted: &Arc<CurrentKeys>) -> Result<(), StoreError> {
         let mut current = self.current.write();
-        if Arc::ptr_eq(&current, used)
-            && let Some(newest) = used.newest()
+        if Arc::ptr_eq(&current, exhausted)
+            && let Some(newest) = exhausted.newest_key_id()
         {
             *current = Arc::new(CurrentKeys {
-                revision: used.revision,
-                record: used.record.clone(),
+                revision: exhausted.revision,
+                record: exhausted.record.clone(),
                 data_key: Some(self.new_data_key(newest)?),
             });
         }
@@ -146,8 +152,12 @@ impl Keyring {
     }
 
     fn new_data_key(&self, id: KeyId) -> Result<Arc<DataKey>, StoreError> {
-        let key = self.key(id).ok_or_else(|| unusable("a key is missing"))?;
-        DataKey::generate(&key).map(Arc::new).map_err(unusable)
+        let key = self
+            .key(id)
+            .ok_or_else(|| unusable_keys_error("a key is missing"))?;
+        DataKey::generate(&key)
+            .map(Arc::new)
+            .map_err(unusable_keys_error)
     }
 
     /// A key that this master has seen since its start.
@@ -164,13 +174,13 @@ impl Keyring {
         Ok(StoredKey {
             id: key.id().to_string(),
             created,
-            encrypted: BASE64.encode(self.masters_key.encrypt(PURPOSE, key.expose())?),
+            encrypted: BASE64.encode(self.key_encryption_key.encrypt(PURPOSE, key.expose())?),
         })
     }
 
     fn decrypt_key(&self, key: &StoredKey) -> Option<EncryptionKey> {
         let encrypted = BASE64.decode(&key.encrypted).ok()?;
-        let bytes = self.masters_key.decrypt(PURPOSE, &encrypted).ok()?;
+        let bytes = self.key_encryption_key.decrypt(PURPOSE, &encrypted).ok()?;
         let bytes: [u8; KEY_BYTES] = bytes.try_into().ok()?;
         let decrypted = EncryptionKey::from(bytes);
         (decrypted.id().to_string() == key.id).then_some(decrypted)
@@ -179,11 +189,11 @@ impl Keyring {
     /// Decrypts the value that is stored under `storage_key`.
     pub(super) fn decrypt(&self, storage_key: &[u8], value: &[u8]) -> Result<Bytes, DecryptError> {
         let value = EncryptedValue::parse(value)?;
-        let known = self.data_keys.read().get(value.head).cloned();
-        if let Some(cipher) = known {
+        let cached = self.data_keys.read().get(value.header).cloned();
+        if let Some(cipher) = cached {
             return value.decrypt(&cipher, storage_key);
         }
-        let id = value.id();
+        let id = value.cluster_key_id();
         let key = self.key(id).or_else(|| {
             // The value may come from a newer state of the store, which has new keys.
             let reloaded = self.reload();
@@ -192,21 +202,21 @@ impl Keyring {
                 .ok()?;
             self.key(id)
         });
-        let cipher = value.data_key(&key.ok_or(DecryptError::UnknownKey(id))?)?;
+        let cipher = value.decrypt_data_key(&key.ok_or(DecryptError::UnknownKey(id))?)?;
         let cipher = Arc::new(cipher);
-        let mut known = self.data_keys.write();
-        if known.len() >= DATA_KEYS_MAX {
-            known.clear();
+        let mut cached = self.data_keys.write();
+        if cached.len() >= DATA_KEYS_MAX {
+            cached.clear();
         }
-        known.insert(*value.head, cipher.clone());
-        drop(known);
+        cached.insert(*value.header, cipher.clone());
+        drop(cached);
         value.decrypt(&cipher, storage_key)
     }
 }
 
 impl CurrentKeys {
     /// The id of the key that encrypts what is written.
-    pub(super) fn newest(&self) -> Option<KeyId> {
+    pub(super) fn newest_key_id(&self) -> Option<KeyId> {
         self.record.keys.first()?.id.parse().ok()
     }
 }
@@ -234,7 +244,7 @@ fn parse(value: &[u8]) -> Result<KeysRecord, String> {
     serde_json::from_slice(value).map_err(|e| e.to_string())
 }
 
-fn unusable(why: impl std::fmt::Display) -> StoreError {
+fn unusable_keys_error(why: impl std::fmt::Display) -> StoreError {
     StoreError::Unavailable {
         reason: format!("the cluster's encryption keys are not usable: {why}"),
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
-use kontiki_base::{Tasks, chain, compute};
+use kontiki_base::{Tasks, error_chain, run_cpu_bound};
 use kontiki_pki::encryption::{self, KeyId};
 use kontiki_pki::{EncryptionKey, Error};
 use kontiki_raft::{
@@ -20,9 +20,9 @@ use tokio::time::Instant;
 
 use super::keyring::{CurrentKeys, KeysRecord};
 use super::value::{self, EncryptedValue};
-use super::{EncryptedStore, NotifyingObserver, RESOURCES, TRIES_MAX, keys_keep_changing};
+use super::{ENCRYPTED_PREFIXES, EncryptedStore, NotifyingObserver, TRIES_MAX, key_conflict_error};
 use crate::keys;
-use crate::store_error::unavailable;
+use crate::store_error::store_api_error;
 
 /// How often the leader resumes unfinished work. A change of the keys triggers it at once.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -43,15 +43,15 @@ enum MaintenanceError {
 impl EncryptedStore {
     /// Starts the maintenance of the keys.
     pub(super) fn start_maintenance(self: &Arc<Self>, tasks: &Tasks) -> Result<(), StoreError> {
-        let observer = Arc::new(NotifyingObserver(self.changed.clone()));
+        let observer = Arc::new(NotifyingObserver(self.keys_changed.clone()));
         let observation = self
             .store
             .observe(Range::prefix("/encryption/"), observer)?;
-        let (me, token) = (self.clone(), tasks.token().clone());
+        let (this, token) = (self.clone(), tasks.token().clone());
         tasks.spawn("encryption keys", async move {
             let _observation = observation;
             tokio::select! {
-                () = me.maintain() => {}
+                () = this.maintain() => {}
                 () = token.cancelled() => {}
             }
         });
@@ -63,7 +63,7 @@ impl EncryptedStore {
         let mut last_error = None;
         loop {
             let result = self.maintain_once().await;
-            let error = result.as_ref().err().map(|e| chain(e));
+            let error = result.as_ref().err().map(|e| error_chain(e));
             // Without a leader, each change of the leadership would repeat the warning.
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
                 tracing::warn!(error, "the encryption keys are not up to date yet");
@@ -78,7 +78,7 @@ impl EncryptedStore {
                 }
             };
             tokio::select! {
-                () = self.changed.notified() => {}
+                () = self.keys_changed.notified() => {}
                 Ok(()) = leadership.changed() => {}
                 () = wait => {}
             }
@@ -86,10 +86,10 @@ impl EncryptedStore {
     }
 
     /// Creates the first key of a new cluster, and writes this master's key file. Failures are retried later.
-    pub async fn prepare(&self) {
+    pub async fn initialize_keys(&self) {
         if let Err(e) = self.update_keys().await {
             tracing::warn!(
-                error = chain(&e),
+                error = error_chain(&e),
                 "the encryption keys are not up to date yet"
             );
         }
@@ -97,14 +97,14 @@ impl EncryptedStore {
 
     async fn update_keys(&self) -> Result<Arc<CurrentKeys>, MaintenanceError> {
         let current = self.create_first_key().await?;
-        self.copy_keys(&current).await?;
+        self.save_and_register_keys(&current).await?;
         Ok(current)
     }
 
     /// Runs one round of maintenance. Returns whether this master has work left.
     async fn maintain_once(&self) -> Result<bool, MaintenanceError> {
         let mut current = self.update_keys().await?;
-        let leads = self.store.leadership().borrow().leads;
+        let leads = self.store.leadership().borrow().is_leader;
         if !leads {
             return Ok(false);
         }
@@ -112,19 +112,19 @@ impl EncryptedStore {
             return Ok(true);
         }
         if current.record.rewritten_at.is_none() {
-            current = self.rewrite(&current).await?;
+            current = self.reencrypt_all(&current).await?;
         }
         // Once the history is compacted past the rewrite, no value needs the older keys.
         let compacted = self.store.compacted_revision().0;
-        let is_unused = |r: &KeysRecord| r.rewritten_at.is_some_and(|at| at <= compacted);
-        if current.record.keys.len() > 1 && is_unused(&current.record) {
+        let are_old_keys_unused = |r: &KeysRecord| r.rewritten_at.is_some_and(|at| at <= compacted);
+        if current.record.keys.len() > 1 && are_old_keys_unused(&current.record) {
             let keep_newest = |record: &KeysRecord| {
                 let mut record = record.clone();
-                let is_due = record.keys.len() > 1 && is_unused(&record);
+                let needs_update = record.keys.len() > 1 && are_old_keys_unused(&record);
                 record.keys.truncate(1);
-                is_due.then_some(record)
+                needs_update.then_some(record)
             };
-            current = self.change(keep_newest).await?;
+            current = self.update_key_record(keep_newest).await?;
             tracing::info!("earlier encryption keys were removed from the cluster");
         }
         Ok(current.record.keys.len() > 1 || current.record.rewritten_at.is_none())
@@ -137,8 +137,8 @@ impl EncryptedStore {
         if current.revision > Revision::ZERO {
             return Ok(current);
         }
-        if !self.is_supported_by_all().await? {
-            *self.unsupported_until.lock() = Some(Instant::now() + CHECK_INTERVAL);
+        if !self.all_masters_support_encryption().await? {
+            *self.next_support_check.lock() = Some(Instant::now() + CHECK_INTERVAL);
             return Ok(current);
         }
         let key =
@@ -146,7 +146,7 @@ impl EncryptedStore {
         let key = key.map_err(|e| StoreError::Unavailable {
             reason: format!("there is no encryption key: {e}"),
         })?;
-        self.change(|record| {
+        self.update_key_record(|record| {
             let mut record = record.clone();
             let is_first = record.keys.is_empty();
             record.keys.push(key.clone());
@@ -156,13 +156,17 @@ impl EncryptedStore {
     }
 
     /// Whether all other masters have registered in the store which keys they have. Releases without encryption never register.
-    async fn is_supported_by_all(&self) -> Result<bool, StoreError> {
+    async fn all_masters_support_encryption(&self) -> Result<bool, StoreError> {
         let members = self.config.masters.last_contacts().await;
         let members = members.ok_or_else(|| StoreError::Unavailable {
             reason: "the members of the cluster are not known yet".into(),
         })?;
-        for member in members.into_keys().filter(|m| *m != self.config.member) {
-            if self.store.get(&master_key(member), None)?.is_none() {
+        for member in members.into_keys().filter(|m| *m != self.config.member_id) {
+            if self
+                .store
+                .get(&registration_storage_key(member), None)?
+                .is_none()
+            {
                 return Ok(false);
             }
         }
@@ -170,14 +174,17 @@ impl EncryptedStore {
     }
 
     /// Writes the keys to the file of this master, and registers that it has them.
-    async fn copy_keys(&self, current: &CurrentKeys) -> Result<(), MaintenanceError> {
+    async fn save_and_register_keys(&self, current: &CurrentKeys) -> Result<(), MaintenanceError> {
         let ids = current.record.keys.iter().filter_map(|k| k.id.parse().ok());
         let keys: Vec<EncryptionKey> = ids.filter_map(|id: KeyId| self.keyring.key(id)).collect();
         let lock = self.file_lock.lock().await;
-        compute(|| encryption::add_to_file(&self.config.key_file, &keys))?;
+        run_cpu_bound(|| encryption::add_to_file(&self.config.key_file, &keys))?;
         drop(lock);
         let ids: Vec<String> = keys.iter().map(|k| k.id().to_string()).collect();
-        let (key, value) = (master_key(self.config.member), Bytes::from(ids.join(" ")));
+        let (key, value) = (
+            registration_storage_key(self.config.member_id),
+            Bytes::from(ids.join(" ")),
+        );
         let registered = self.store.get(&key, None)?;
         if registered.is_none_or(|kv| kv.value != value) {
             let ttl = None;
@@ -196,14 +203,14 @@ impl EncryptedStore {
         let key = EncryptionKey::generate().map_err(ApiError::internal)?;
         let stored = self.keyring.encrypt_key(&key, Timestamp::now());
         let stored = stored.map_err(ApiError::internal)?;
-        let rotated = self.change(|record| {
+        let rotated = self.update_key_record(|record| {
             let mut record = record.clone();
             let is_possible = record.rewritten_at.take().is_some() && record.keys.len() < KEYS_MAX;
             record.keys.insert(0, stored.clone());
             is_possible.then_some(record)
         });
-        let current = rotated.await.map_err(|e| unavailable(&e))?;
-        if current.newest() == Some(key.id()) {
+        let current = rotated.await.map_err(|e| store_api_error(&e))?;
+        if current.newest_key_id() == Some(key.id()) {
             return Ok(key.id());
         }
         let why = if current.revision == Revision::ZERO {
@@ -217,7 +224,7 @@ impl EncryptedStore {
     }
 
     /// Replaces the key record with the result of `update`, unless that is `None`. Retries if another master writes it first.
-    async fn change(
+    async fn update_key_record(
         &self,
         update: impl Fn(&KeysRecord) -> Option<KeysRecord> + Send + Sync,
     ) -> Result<Arc<CurrentKeys>, StoreError> {
@@ -239,14 +246,14 @@ impl EncryptedStore {
                 return self.keyring.reload();
             }
         }
-        Err(keys_keep_changing())
+        Err(key_conflict_error())
     }
 
     /// Encrypts all objects with the newest key, and records that.
-    async fn rewrite(&self, current: &CurrentKeys) -> Result<Arc<CurrentKeys>, StoreError> {
-        let newest = current.newest();
+    async fn reencrypt_all(&self, current: &CurrentKeys) -> Result<Arc<CurrentKeys>, StoreError> {
+        let newest = current.newest_key_id();
         let mut rewritten = 0;
-        for resource in RESOURCES {
+        for resource in ENCRYPTED_PREFIXES {
             let mut range = Range::prefix(*resource);
             loop {
                 let page = self.store.range(range.clone(), None, REWRITE_OBJECTS_MAX)?;
@@ -255,10 +262,10 @@ impl EncryptedStore {
                     parsed
                         .ok()
                         .filter(|_| value::is_encrypted(&kv.value))
-                        .map(|v| v.id())
+                        .map(|v| v.cluster_key_id())
                 };
                 let old = page.kvs.iter().filter(|kv| key_id(kv) != newest);
-                let writes: Vec<_> = old.map(|kv| self.rewrite_object(kv)).collect();
+                let writes: Vec<_> = old.map(|kv| self.reencrypt_object(kv)).collect();
                 rewritten += writes.len();
                 futures::future::try_join_all(writes).await?;
                 match page.kvs.last() {
@@ -270,17 +277,17 @@ impl EncryptedStore {
         let revision = self.store.applied_revision().0;
         let mark_rewritten = |record: &KeysRecord| {
             let mut record = record.clone();
-            let is_due = record.rewritten_at.replace(revision).is_none();
+            let needs_update = record.rewritten_at.replace(revision).is_none();
             let first = record.keys.first().and_then(|k| k.id.parse().ok());
-            (is_due && first == newest).then_some(record)
+            (needs_update && first == newest).then_some(record)
         };
-        let current = self.change(mark_rewritten).await?;
+        let current = self.update_key_record(mark_rewritten).await?;
         tracing::info!(rewritten, "all Secrets are encrypted with the newest key");
         Ok(current)
     }
 
-    async fn rewrite_object(&self, kv: &KeyValue) -> Result<(), StoreError> {
-        let value = self.keyring.plain(&kv.key, &kv.value);
+    async fn reencrypt_object(&self, kv: &KeyValue) -> Result<(), StoreError> {
+        let value = self.keyring.decrypt_or_keep(&kv.key, &kv.value);
         if value::is_encrypted(&value) {
             // It cannot be decrypted, which has been logged.
             return Ok(());
@@ -297,6 +304,6 @@ impl EncryptedStore {
 }
 
 /// The storage key under which a master registers the IDs of the encryption keys that it has.
-pub(super) fn master_key(member: u64) -> Bytes {
+pub(super) fn registration_storage_key(member: u64) -> Bytes {
     Bytes::from(format!("{}{member:016x}", keys::ENCRYPTION_MASTERS))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kontiki_raft::{Change, Observer, Revision, StatePart};
 use tokio::sync::Notify;
 
-use super::is_encrypted;
+use super::has_encrypted_value;
 use super::keyring::Keyring;
 
 /// Decrypts changes before it passes them to another observer.
@@ -15,22 +15,22 @@ pub(super) struct DecryptingObserver {
 }
 
 impl Observer for DecryptingObserver {
-    fn replace(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
+    fn replace_state(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
         let decrypted = parts.into_iter().map(|part| {
             let keyring = self.keyring.clone();
-            let part: StatePart<'_> = Box::new(part.map(move |kv| keyring.plain_kv(kv)));
+            let part: StatePart<'_> = Box::new(part.map(move |kv| keyring.decrypt_kv(kv)));
             part
         });
-        self.observer.replace(decrypted.collect(), revision);
+        self.observer.replace_state(decrypted.collect(), revision);
     }
 
-    fn applied(&self, changes: &[Arc<Change>]) {
-        if !changes.iter().any(|c| is_encrypted(c)) {
-            return self.observer.applied(changes);
+    fn apply_changes(&self, changes: &[Arc<Change>]) {
+        if !changes.iter().any(|c| has_encrypted_value(c)) {
+            return self.observer.apply_changes(changes);
         }
-        let decrypted = changes.iter().map(|c| self.keyring.plain_change(c));
+        let decrypted = changes.iter().map(|c| self.keyring.decrypt_change(c));
         let decrypted: Vec<Arc<Change>> = decrypted.collect();
-        self.observer.applied(&decrypted);
+        self.observer.apply_changes(&decrypted);
     }
 }
 
@@ -38,11 +38,11 @@ impl Observer for DecryptingObserver {
 pub(super) struct NotifyingObserver(pub(super) Arc<Notify>);
 
 impl Observer for NotifyingObserver {
-    fn replace(&self, _: Vec<StatePart<'_>>, _: Revision) {
+    fn replace_state(&self, _: Vec<StatePart<'_>>, _: Revision) {
         self.0.notify_one();
     }
 
-    fn applied(&self, _: &[Arc<Change>]) {
+    fn apply_changes(&self, _: &[Arc<Change>]) {
         self.0.notify_one();
     }
 }

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::object::time_text;
 use kontiki_api::{ApiError, Reason};
-use kontiki_base::compute;
+use kontiki_base::run_cpu_bound;
 use kontiki_raft::{Op, Precondition, Range, StoreError, Txn, TxnOutcome};
 use serde::Serialize;
 
 use super::value::{self, EncryptedValue};
-use super::{EncryptedStore, RESOURCES};
+use super::{ENCRYPTED_PREFIXES, EncryptedStore};
 use crate::keys;
-use crate::store_error::unavailable;
+use crate::store_error::store_api_error;
 
 /// The number of objects that are read at a time.
 const PAGE_OBJECTS: usize = 256;
@@ -34,7 +34,7 @@ pub struct EncryptionStatus {
     pub unreadable_names: Vec<String>,
     /// The member ids of the masters with a copy of all keys.
     #[serde(skip)]
-    pub up_to_date: BTreeSet<u64>,
+    pub members_with_all_keys: BTreeSet<u64>,
 }
 
 /// The status of one encryption key.
@@ -55,9 +55,9 @@ impl EncryptedStore {
     /// # Errors
     /// The store is unavailable.
     pub async fn status(&self) -> Result<EncryptionStatus, ApiError> {
-        let reached = self.store.read_index().await;
-        reached.map_err(|e| unavailable(&e))?;
-        compute(|| self.read_status()).map_err(|e| unavailable(&e))
+        let read_index = self.store.read_index().await;
+        read_index.map_err(|e| store_api_error(&e))?;
+        run_cpu_bound(|| self.read_status()).map_err(|e| store_api_error(&e))
     }
 
     fn read_status(&self) -> Result<EncryptionStatus, StoreError> {
@@ -65,7 +65,7 @@ impl EncryptedStore {
         let record = &current.record;
         let mut status = EncryptionStatus::default();
         let mut secrets_by_key: BTreeMap<String, u64> = BTreeMap::new();
-        for resource in RESOURCES {
+        for resource in ENCRYPTED_PREFIXES {
             let mut range = Range::prefix(*resource);
             loop {
                 let page = self.store.range(range.clone(), None, PAGE_OBJECTS)?;
@@ -74,12 +74,14 @@ impl EncryptedStore {
                         status.unencrypted += 1;
                     } else if self.keyring.decrypt(&kv.key, &kv.value).is_err() {
                         status.unreadable += 1;
-                        let name = keys::split(&kv.key).map_or("", |(_, place)| place);
+                        let name = keys::split(&kv.key).map_or("", |(_, object_key)| object_key);
                         if status.unreadable_names.len() < UNREADABLE_NAMES_MAX {
                             status.unreadable_names.push(name.to_owned());
                         }
                     } else if let Ok(value) = EncryptedValue::parse(&kv.value) {
-                        *secrets_by_key.entry(value.id().to_string()).or_default() += 1;
+                        *secrets_by_key
+                            .entry(value.cluster_key_id().to_string())
+                            .or_default() += 1;
                     }
                 }
                 match page.kvs.last() {
@@ -104,7 +106,7 @@ impl EncryptedStore {
             if let Ok(id) = u64::from_str_radix(&id, 16)
                 && record.keys.iter().all(|k| key_ids.contains(k.id.as_str()))
             {
-                status.up_to_date.insert(id);
+                status.members_with_all_keys.insert(id);
             }
         }
         Ok(status)
@@ -115,16 +117,19 @@ impl EncryptedStore {
     /// # Errors
     /// The Secret does not exist, or it can be decrypted.
     pub async fn discard_unreadable(&self, namespace: &str, name: &str) -> Result<(), ApiError> {
-        let reached = self.store.read_index().await;
-        reached.map_err(|e| unavailable(&e))?;
-        let key = keys::object(&keys::resource("", "secrets"), namespace, name);
-        let stored = self.store.get(&key, None).map_err(|e| unavailable(&e))?;
+        let read_index = self.store.read_index().await;
+        read_index.map_err(|e| store_api_error(&e))?;
+        let key = keys::object(&keys::resource_prefix("", "secrets"), namespace, name);
+        let stored = self
+            .store
+            .get(&key, None)
+            .map_err(|e| store_api_error(&e))?;
         let Some(stored) = stored else {
             let why = format!("there is no Secret {namespace}/{name}");
             return Err(ApiError::new(Reason::NotFound, why));
         };
         let conflict = |why: &str| ApiError::new(Reason::Conflict, why);
-        if !value::is_encrypted(&self.keyring.plain(&key, &stored.value)) {
+        if !value::is_encrypted(&self.keyring.decrypt_or_keep(&key, &stored.value)) {
             return Err(conflict(
                 "this Secret can be decrypted: delete it through the API",
             ));
@@ -136,7 +141,7 @@ impl EncryptedStore {
         }];
         let ops = vec![Op::Delete { key }];
         let outcome = self.store.txn(Txn { preconditions, ops }).await;
-        match outcome.map_err(|e| unavailable(&e))? {
+        match outcome.map_err(|e| store_api_error(&e))? {
             TxnOutcome::Committed { .. } => Ok(()),
             TxnOutcome::PreconditionFailed { .. } => {
                 Err(conflict("this Secret was modified concurrently"))

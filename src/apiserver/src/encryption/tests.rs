@@ -46,24 +46,24 @@ impl Cluster {
         EncryptionConfig {
             peer_ca_key_pem: self.peer_ca_key_pem.clone(),
             key_file: self.dir.path().join(format!("{member}.key")),
-            member,
+            member_id: member,
             masters: Arc::new(FakeMembers(members.to_vec())),
         }
     }
 
     /// Starts a master of a cluster with these members.
-    fn start(&self, member: u64, members: &[u64]) -> Arc<EncryptedStore> {
+    fn start_master(&self, member: u64, members: &[u64]) -> Arc<EncryptedStore> {
         let config = self.config(member, members);
         EncryptedStore::open(self.store.clone(), config, &self.tasks).expect("the keys are usable")
     }
 
-    fn stored(&self, key: &str) -> KeyValue {
+    fn raw_value(&self, key: &str) -> KeyValue {
         let stored = self.store.get(key.as_bytes(), None).expect("readable");
         stored.expect("it is stored")
     }
 
     /// Writes a value directly to the underlying store, bypassing encryption.
-    async fn put_stored(&self, key: &str, value: Bytes) {
+    async fn put_raw(&self, key: &str, value: Bytes) {
         put(&*self.store, key, value).await;
     }
 }
@@ -81,7 +81,7 @@ fn read(store: &dyn Store, key: &str) -> Bytes {
     kv.expect("it is stored").value
 }
 
-async fn until(what: &str, is_met: impl AsyncFn() -> bool) {
+async fn wait_until(what: &str, is_met: impl AsyncFn() -> bool) {
     let waiting = async {
         while !is_met().await {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -91,22 +91,22 @@ async fn until(what: &str, is_met: impl AsyncFn() -> bool) {
     met.unwrap_or_else(|_| panic!("{what}"));
 }
 
-async fn is_rewritten(master: &EncryptedStore) -> bool {
+async fn is_reencryption_done(master: &EncryptedStore) -> bool {
     let status = master.status().await.expect("a status");
     !status.is_rewriting && !status.keys.is_empty()
 }
 
 /// An observer that records the values that it receives.
 #[derive(Default)]
-struct Observed(Mutex<Vec<Bytes>>);
+struct ValueRecorder(Mutex<Vec<Bytes>>);
 
-impl Observer for Observed {
-    fn replace(&self, parts: Vec<StatePart<'_>>, _: Revision) {
+impl Observer for ValueRecorder {
+    fn replace_state(&self, parts: Vec<StatePart<'_>>, _: Revision) {
         let values = parts.into_iter().flatten().map(|kv| kv.value);
         self.0.lock().extend(values);
     }
 
-    fn applied(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<Change>]) {
         for change in changes {
             let previous = change.previous.clone().map(|kv| kv.value);
             self.0
@@ -119,18 +119,18 @@ impl Observer for Observed {
 #[tokio::test]
 async fn secrets_are_encrypted_in_the_store_and_plain_for_its_readers() {
     let cluster = Cluster::new();
-    let master = cluster.start(1, &[1]);
+    let master = cluster.start_master(1, &[1]);
     // The first write of a new cluster is encrypted already.
     put(&*master, SECRET, "\x01one").await;
     put(&*master, "/registry/core/configmaps/ns/a", "\x01two").await;
-    let stored = cluster.stored(SECRET).value;
+    let stored = cluster.raw_value(SECRET).value;
     assert!(value::is_encrypted(&stored) && !stored.ends_with(b"one"));
     assert_eq!(
-        cluster.stored("/registry/core/configmaps/ns/a").value,
+        cluster.raw_value("/registry/core/configmaps/ns/a").value,
         "\x01two"
     );
 
-    let observed = Arc::new(Observed::default());
+    let observed = Arc::new(ValueRecorder::default());
     let range = Range::prefix(keys::ROOT);
     let _observation = master.observe(range.clone(), observed.clone());
     put(&*master, SECRET, "\x01three").await;
@@ -151,12 +151,15 @@ async fn secrets_are_encrypted_in_the_store_and_plain_for_its_readers() {
 async fn keys_are_replaced_while_masters_write() {
     const WRITERS: usize = 4;
     let cluster = Cluster::new();
-    let masters = [cluster.start(1, &[1, 2]), cluster.start(2, &[1, 2])];
-    until("both masters have the key", async || {
+    let masters = [
+        cluster.start_master(1, &[1, 2]),
+        cluster.start_master(2, &[1, 2]),
+    ];
+    wait_until("both masters have the key", async || {
         masters[0]
             .status()
             .await
-            .is_ok_and(|s| s.up_to_date.len() == 2)
+            .is_ok_and(|s| s.members_with_all_keys.len() == 2)
     })
     .await;
     let stop = kontiki_base::CancellationToken::new();
@@ -180,14 +183,14 @@ async fn keys_are_replaced_while_masters_write() {
         .collect();
     put(&*masters[0], SECRET, "\x01idle").await;
     for n in 0..3 {
-        until("the objects are rewritten", async || {
-            is_rewritten(&masters[0]).await
+        wait_until("the objects are rewritten", async || {
+            is_reencryption_done(&masters[0]).await
         })
         .await;
         masters[n % 2].rotate_key().await.expect("a new key");
     }
-    until("the objects are rewritten", async || {
-        is_rewritten(&masters[0]).await
+    wait_until("the objects are rewritten", async || {
+        is_reencryption_done(&masters[0]).await
     })
     .await;
     stop.cancel();
@@ -199,24 +202,24 @@ async fn keys_are_replaced_while_masters_write() {
     let status = masters[1].status().await.expect("a status");
     let used: Vec<u64> = status.keys.iter().map(|k| k.secrets).collect();
     assert_eq!(used, [WRITERS as u64 + 1, 0, 0, 0]);
-    until("both masters have all keys", async || {
+    wait_until("both masters have all keys", async || {
         masters[0]
             .status()
             .await
-            .is_ok_and(|s| s.up_to_date.len() == 2)
+            .is_ok_and(|s| s.members_with_all_keys.len() == 2)
     })
     .await;
     // The history still needs the other keys.
     let all = cluster.store.applied_revision();
     cluster.store.compact(all).await.expect("compacted");
-    masters[0].changed.notify_one();
-    masters[1].changed.notify_one();
-    until("the other keys are removed", async || {
+    masters[0].keys_changed.notify_one();
+    masters[1].keys_changed.notify_one();
+    wait_until("the other keys are removed", async || {
         masters[1].status().await.is_ok_and(|s| s.keys.len() == 1)
     })
     .await;
     // A master that joins now gets the key from the store.
-    let third = cluster.start(3, &[1, 2, 3]);
+    let third = cluster.start_master(3, &[1, 2, 3]);
     assert_eq!(read(&*third, SECRET), "\x01idle");
     for (n, last) in written.iter().enumerate() {
         assert_eq!(read(&*third, &format!("{SECRET}{n}")), last);
@@ -231,51 +234,51 @@ async fn keys_are_replaced_while_masters_write() {
 #[tokio::test]
 async fn an_upgraded_cluster_is_encrypted_when_all_masters_support_it() {
     let cluster = Cluster::new();
-    cluster.put_stored(SECRET, "\x01old".into()).await;
-    let first = cluster.start(1, &[1, 2]);
+    cluster.put_raw(SECRET, "\x01old".into()).await;
+    let first = cluster.start_master(1, &[1, 2]);
     put(&*first, &format!("{SECRET}2"), "\x01new").await;
-    assert_eq!(cluster.stored(&format!("{SECRET}2")).value, "\x01new");
+    assert_eq!(cluster.raw_value(&format!("{SECRET}2")).value, "\x01new");
     assert_eq!(read(&*first, SECRET), "\x01old");
     let status = first.status().await.expect("a status");
     assert_eq!((status.unencrypted, status.keys.len()), (2, 0));
     let e = first.rotate_key().await.expect_err("there is no key");
     assert!(e.to_string().contains("does not support encryption"), "{e}");
-    until("the first master is registered", async || {
-        let registered = cluster.store.get(&maintenance::master_key(1), None);
+    wait_until("the first master is registered", async || {
+        let registered = cluster
+            .store
+            .get(&maintenance::registration_storage_key(1), None);
         registered.is_ok_and(|kv| kv.is_some())
     })
     .await;
 
-    let second = cluster.start(2, &[1, 2]);
-    until("all is encrypted", async || {
+    let second = cluster.start_master(2, &[1, 2]);
+    wait_until("all is encrypted", async || {
         let status = second.status().await.expect("a status");
         status.unencrypted == 0 && status.keys.first().is_some_and(|k| k.secrets == 2)
     })
     .await;
     assert_eq!(read(&*first, SECRET), "\x01old");
     put(&*first, SECRET, "\x01newer").await;
-    assert!(value::is_encrypted(&cluster.stored(SECRET).value));
+    assert!(value::is_encrypted(&cluster.raw_value(SECRET).value));
 }
 
 #[tokio::test]
-async fn damaged_and_moved_values_are_no_objects() {
+async fn a_value_moved_to_another_key_is_unreadable_and_can_be_discarded() {
     let cluster = Cluster::new();
-    let master = cluster.start(1, &[1]);
+    let master = cluster.start_master(1, &[1]);
     put(&*master, SECRET, "\x01a").await;
     put(&*master, &format!("{SECRET}2"), "\x01b").await;
-    let moved = cluster.stored(SECRET).value;
-    cluster
-        .put_stored(&format!("{SECRET}2"), moved.clone())
-        .await;
+    let moved = cluster.raw_value(SECRET).value;
+    cluster.put_raw(&format!("{SECRET}2"), moved.clone()).await;
     assert_eq!(read(&*master, &format!("{SECRET}2")), moved);
     // Unreadable values do not block a rotation.
-    until("the first key is in use", async || {
-        is_rewritten(&master).await
+    wait_until("the first key is in use", async || {
+        is_reencryption_done(&master).await
     })
     .await;
     master.rotate_key().await.expect("a new key");
-    until("the objects are rewritten", async || {
-        is_rewritten(&master).await
+    wait_until("the objects are rewritten", async || {
+        is_reencryption_done(&master).await
     })
     .await;
     let status = master.status().await.expect("a status");
@@ -304,16 +307,16 @@ fn is_in_files(dir: &Path, text: &str) -> bool {
             return is_in_files(&path, text);
         }
         let bytes = std::fs::read(&path).expect("readable");
-        is_in(&bytes, text)
+        contains_text(&bytes, text)
     })
 }
 
-fn is_in(bytes: &[u8], text: &str) -> bool {
+fn contains_text(bytes: &[u8], text: &str) -> bool {
     bytes.windows(text.len()).any(|w| w == text.as_bytes())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn neither_the_disk_nor_a_backup_has_a_secret() {
+async fn neither_the_disk_nor_a_backup_contains_a_plaintext_secret() {
     let (secret, public) = ("0cf1dd79-c0f5-4d55", "5bb0a3fe-94d4-4f0b");
     let (cluster, dir) = (Cluster::new(), tempfile::tempdir().expect("a directory"));
     let config = StoreConfig::new(dir.path().join("store"), "c");
@@ -323,12 +326,15 @@ async fn neither_the_disk_nor_a_backup_has_a_secret() {
     let master = EncryptedStore::open(store.clone(), config, &cluster.tasks).expect("it opens");
     put(&*master, SECRET, format!("\x01{secret}")).await;
     put(&*master, "/registry/core/configmaps/ns/a", public).await;
-    until("the first key is in use", async || {
-        is_rewritten(&master).await
+    wait_until("the first key is in use", async || {
+        is_reencryption_done(&master).await
     })
     .await;
     master.rotate_key().await.expect("a new key");
-    until("it is rewritten", async || is_rewritten(&master).await).await;
+    wait_until("it is rewritten", async || {
+        is_reencryption_done(&master).await
+    })
+    .await;
     let backup = tokio::task::spawn_blocking(move || {
         let mut out = Vec::new();
         let options = BackupOptions {
@@ -339,7 +345,7 @@ async fn neither_the_disk_nor_a_backup_has_a_secret() {
         saved.map(|_| out)
     });
     let backup = backup.await.expect("no panic").expect("a backup");
-    assert!(is_in(&backup, public) && !is_in(&backup, secret));
+    assert!(contains_text(&backup, public) && !contains_text(&backup, secret));
     assert!(is_in_files(dir.path(), public));
     assert!(!is_in_files(dir.path(), secret));
     assert_eq!(read(&*master, SECRET), format!("\x01{secret}"));
@@ -347,13 +353,13 @@ async fn neither_the_disk_nor_a_backup_has_a_secret() {
 }
 
 #[tokio::test]
-async fn the_keys_of_other_masters_are_refused() {
+async fn a_master_with_another_peer_ca_cannot_open_the_store() {
     let mut cluster = Cluster::new();
-    put(&*cluster.start(1, &[1]), SECRET, "\x01a").await;
+    put(&*cluster.start_master(1, &[1]), SECRET, "\x01a").await;
     let other = kontiki_pki::Ca::create("others").expect("a CA");
     cluster.peer_ca_key_pem = other.key_pem().to_owned();
     let config = cluster.config(1, &[1]);
     let opened = EncryptedStore::open(cluster.store.clone(), config, &cluster.tasks);
-    let e = kontiki_base::chain(&opened.expect_err("another cluster"));
+    let e = kontiki_base::error_chain(&opened.expect_err("another cluster"));
     assert!(e.contains("another peer-ca.key"), "{e}");
 }

@@ -9,7 +9,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use kontiki_pki::encryption::{self, KEY_BYTES, KeyId, OVERHEAD_BYTES, random};
+use kontiki_pki::encryption::{self, KEY_BYTES, KeyId, OVERHEAD_BYTES, random_bytes};
 use kontiki_pki::{EncryptionKey, Error};
 use ring::aead::{Aad, LessSafeKey, NONCE_LEN, Nonce};
 
@@ -17,12 +17,12 @@ use crate::stored;
 
 const ID_BYTES: usize = 8;
 /// Format, id and data key: the same for all values of a data key.
-const HEAD_BYTES: usize = 1 + ID_BYTES + KEY_BYTES + OVERHEAD_BYTES;
+const HEADER_BYTES: usize = 1 + ID_BYTES + KEY_BYTES + OVERHEAD_BYTES;
 /// The purpose (associated data) with which data keys are encrypted.
 const PURPOSE: &[u8] = b"data key";
 
 /// The part of a value that identifies its data key.
-pub(super) type DataKeyHeader = [u8; HEAD_BYTES];
+pub(super) type DataKeyHeader = [u8; HEADER_BYTES];
 
 /// A value that cannot be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,30 +48,30 @@ pub(super) fn is_encrypted(value: &[u8]) -> bool {
 
 /// The key that encrypts the objects which one master writes.
 pub(super) struct DataKey {
-    head: DataKeyHeader,
+    header: DataKeyHeader,
     cipher: LessSafeKey,
     /// The counter for the next nonce. A data key encrypts at most 2^32 values.
-    values: AtomicU64,
+    nonce_counter: AtomicU64,
 }
 
 impl DataKey {
     /// Generates a data key and encrypts it with the cluster's key.
     pub(super) fn generate(key: &EncryptionKey) -> Result<DataKey, Error> {
-        let key_bytes: [u8; KEY_BYTES] = random()?;
-        let mut head = [0; HEAD_BYTES];
-        head[0] = stored::ENCRYPTED;
-        head[1..=ID_BYTES].copy_from_slice(&key.id().0);
-        head[1 + ID_BYTES..].copy_from_slice(&key.encrypt(PURPOSE, &key_bytes)?);
+        let key_bytes: [u8; KEY_BYTES] = random_bytes()?;
+        let mut header = [0; HEADER_BYTES];
+        header[0] = stored::ENCRYPTED;
+        header[1..=ID_BYTES].copy_from_slice(&key.id().0);
+        header[1 + ID_BYTES..].copy_from_slice(&key.encrypt(PURPOSE, &key_bytes)?);
         Ok(DataKey {
-            head,
+            header,
             cipher: encryption::cipher(&key_bytes),
-            values: AtomicU64::new(0),
+            nonce_counter: AtomicU64::new(0),
         })
     }
 
     /// The id of the cluster's key.
-    pub(super) fn id(&self) -> KeyId {
-        id(&self.head)
+    pub(super) fn cluster_key_id(&self) -> KeyId {
+        cluster_key_id(&self.header)
     }
 
     /// Encrypts an object for a storage key; `None` if this data key has reached its limit.
@@ -80,15 +80,15 @@ impl DataKey {
         storage_key: &[u8],
         object: &[u8],
     ) -> Result<Option<Bytes>, Error> {
-        let number = self.values.fetch_add(1, Ordering::Relaxed);
+        let number = self.nonce_counter.fetch_add(1, Ordering::Relaxed);
         let Ok(number) = u32::try_from(number) else {
             return Ok(None);
         };
         let mut nonce = [0; NONCE_LEN];
         nonce[..4].copy_from_slice(&number.to_be_bytes());
-        nonce[4..].copy_from_slice(&random::<8>()?);
-        let mut out = Vec::with_capacity(HEAD_BYTES + OVERHEAD_BYTES + object.len());
-        out.extend_from_slice(&self.head);
+        nonce[4..].copy_from_slice(&random_bytes::<8>()?);
+        let mut out = Vec::with_capacity(HEADER_BYTES + OVERHEAD_BYTES + object.len());
+        out.extend_from_slice(&self.header);
         out.extend_from_slice(&nonce);
         out.extend_from_slice(object);
         let tag = self
@@ -96,7 +96,7 @@ impl DataKey {
             .seal_in_place_separate_tag(
                 Nonce::assume_unique_for_key(nonce),
                 Aad::from(storage_key),
-                &mut out[HEAD_BYTES + NONCE_LEN..],
+                &mut out[HEADER_BYTES + NONCE_LEN..],
             )
             .expect("an object is shorter than the limit of AES-GCM");
         out.extend_from_slice(tag.as_ref());
@@ -104,38 +104,41 @@ impl DataKey {
     }
 }
 
-fn id(head: &DataKeyHeader) -> KeyId {
+fn cluster_key_id(header: &DataKeyHeader) -> KeyId {
     let mut id = [0; ID_BYTES];
-    id.copy_from_slice(&head[1..=ID_BYTES]);
+    id.copy_from_slice(&header[1..=ID_BYTES]);
     KeyId(id)
 }
 
 /// The parts of an encrypted value.
 pub(super) struct EncryptedValue<'a> {
-    pub(super) head: &'a DataKeyHeader,
+    pub(super) header: &'a DataKeyHeader,
     nonce: &'a [u8; NONCE_LEN],
     content: &'a [u8],
 }
 
 impl EncryptedValue<'_> {
     pub(super) fn parse(value: &[u8]) -> Result<EncryptedValue<'_>, DecryptError> {
-        let (head, rest) = value.split_first_chunk().ok_or(DecryptError::Damaged)?;
+        let (header, rest) = value.split_first_chunk().ok_or(DecryptError::Damaged)?;
         let (nonce, content) = rest.split_first_chunk().ok_or(DecryptError::Damaged)?;
         Ok(EncryptedValue {
-            head,
+            header,
             nonce,
             content,
         })
     }
 
     /// The id of the cluster's key.
-    pub(super) fn id(&self) -> KeyId {
-        id(self.head)
+    pub(super) fn cluster_key_id(&self) -> KeyId {
+        cluster_key_id(self.header)
     }
 
     /// Decrypts the data key with the cluster's key.
-    pub(super) fn data_key(&self, key: &EncryptionKey) -> Result<LessSafeKey, DecryptError> {
-        let key_bytes = key.decrypt(PURPOSE, &self.head[1 + ID_BYTES..])?;
+    pub(super) fn decrypt_data_key(
+        &self,
+        key: &EncryptionKey,
+    ) -> Result<LessSafeKey, DecryptError> {
+        let key_bytes = key.decrypt(PURPOSE, &self.header[1 + ID_BYTES..])?;
         let key_bytes: [u8; KEY_BYTES] = key_bytes.try_into().map_err(|_| DecryptError::Damaged)?;
         Ok(encryption::cipher(&key_bytes))
     }
@@ -160,15 +163,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_belongs_to_its_place_and_its_key() {
+    fn decryption_needs_the_same_storage_key_and_cluster_key() {
         let key = EncryptionKey::generate().expect("a key");
         let data_key = DataKey::generate(&key).expect("a data key");
         let encrypt = || data_key.encrypt(b"/a", b"object").expect("random numbers");
         let value = encrypt().expect("the first");
         assert!(is_encrypted(&value));
-        let decrypt = |value: &[u8], key: &EncryptionKey, place: &[u8]| {
+        let decrypt = |value: &[u8], key: &EncryptionKey, storage_key: &[u8]| {
             let value = EncryptedValue::parse(value)?;
-            value.decrypt(&value.data_key(key)?, place)
+            value.decrypt(&value.decrypt_data_key(key)?, storage_key)
         };
         assert_eq!(decrypt(&value, &key, b"/a").as_deref(), Ok(&b"object"[..]));
         assert_eq!(decrypt(&value, &key, b"/b"), Err(DecryptError::Damaged));
@@ -182,9 +185,11 @@ mod tests {
             assert!(decrypt(&value[..at], &key, b"/a").is_err(), "{at}");
         }
 
-        let nonce = |value: &Bytes| value.slice(HEAD_BYTES..HEAD_BYTES + 4);
+        let nonce = |value: &Bytes| value.slice(HEADER_BYTES..HEADER_BYTES + 4);
         assert_ne!(nonce(&value), nonce(&encrypt().expect("the second")));
-        data_key.values.store(u32::MAX.into(), Ordering::Relaxed);
+        data_key
+            .nonce_counter
+            .store(u32::MAX.into(), Ordering::Relaxed);
         assert!(encrypt().is_some());
         assert_eq!([encrypt(), encrypt()], [None, None]);
     }

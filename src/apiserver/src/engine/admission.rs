@@ -8,7 +8,7 @@ use kontiki_raft::{Op, Precondition, Revision};
 use serde_json::Value;
 
 use super::write::ExtraTxnParts;
-use super::{Engine, MANAGER, RequestContext, Target, stated_revision, unavailable};
+use super::{Engine, MANAGER, RequestContext, Target, parse_resource_version, store_api_error};
 use crate::admission::webhook::KindVersions;
 use crate::admission::{
     AdmissionContext, AdmissionEffects, AdmissionRequest, Operation, Reinvocation,
@@ -29,11 +29,11 @@ impl Engine {
         let read_revision = self.store.applied_revision();
         let mut cx = self.admission_context(&is_authorized, call);
         let admitted = self.admission.admit(request, &mut cx).await;
-        let extras = self.transaction(admitted, cx.effects, read_revision, call)?;
+        let extras = self.effects_to_txn_parts(admitted, cx.effects, read_revision, call)?;
         // A webhook may have changed the object in the version of its rules.
         if let (true, Some(object)) = (extras.is_mutated_by_admission, &request.object)
             && object::text(object, &["kind"]) == request.resource.kind
-            && let Some(converted) = self.convert(object, request.resource).await?
+            && let Some(converted) = self.convert_by_webhook(object, request.resource).await?
         {
             request.object = Some(converted);
         }
@@ -53,7 +53,7 @@ impl Engine {
         let read_revision = self.store.applied_revision();
         let mut cx = self.admission_context(&is_authorized, call);
         let validated = self.admission.validate(request, &mut cx).await;
-        self.transaction(validated, cx.effects, read_revision, call)
+        self.effects_to_txn_parts(validated, cx.effects, read_revision, call)
     }
 
     fn admission_context<'a>(
@@ -66,7 +66,7 @@ impl Engine {
             namespaces: self,
             rbac: self.authorizer.rbac(),
             is_authorized,
-            kinds: self,
+            kind_versions: self,
             now: self.now(),
             deadline: call.deadline,
             reinvocation: Reinvocation::default(),
@@ -90,14 +90,14 @@ impl Engine {
             subresource,
             name: target.name,
             object: Some(body.clone()),
-            ..call.admission(Operation::Create, target.kind, target.namespace)
+            ..call.admission_request(Operation::Create, target.kind, target.namespace)
         };
         let admitted = self.admit_and_validate(request(), call).await;
         if admitted.is_ok() || call.is_refused_by_webhook() {
             return admitted;
         }
         // The rejection may be due to a stale cache: another master may have just written an object that it depends on.
-        self.catch_up().await?;
+        self.wait_for_read_index().await?;
         self.admit_and_validate(request(), call).await
     }
 
@@ -133,14 +133,14 @@ impl Engine {
             subresource,
             name: target.name,
             object: Some(options),
-            ..call.admission(Operation::Connect, target.kind, target.namespace)
+            ..call.admission_request(Operation::Connect, target.kind, target.namespace)
         };
         self.admit_and_validate(request, call).await.map(drop)
     }
 
     /// Converts the effects of the plugins into additional preconditions and writes of the transaction. The plugins have read the state at
     /// `read_revision` or later. Their warnings reach the client even if the write is rejected.
-    fn transaction(
+    fn effects_to_txn_parts(
         &self,
         result: Result<(), ApiError>,
         effects: AdmissionEffects,
@@ -161,28 +161,30 @@ impl Engine {
             is_mutated_by_admission: effects.is_mutated_by_admission,
             ..ExtraTxnParts::default()
         };
-        for read in effects.unchanged {
-            let prefix = keys::resource(read.resource.0, read.resource.1);
+        for read in effects.object_dependencies {
+            let prefix = keys::resource_prefix(read.resource.0, read.resource.1);
             extras.preconditions.push(Precondition::ModRevision {
                 key: keys::object(&prefix, &read.namespace, &read.name),
                 revision: Revision(read.revision),
             });
         }
         // Each creation in such a collection also writes its marker key, so an unchanged marker means that no object was added.
-        for (group, plural, namespace) in effects.complete {
+        for (group, plural, namespace) in effects.collection_dependencies {
             let key = keys::creation_marker((group, plural), &namespace);
-            let last = self.store.get(&key, Some(read_revision));
-            let last = last.map_err(|e| unavailable(&e))?;
+            let marker = self.store.get(&key, Some(read_revision));
+            let marker = marker.map_err(|e| store_api_error(&e))?;
             extras.preconditions.push(Precondition::ModRevision {
                 key,
-                revision: last.map_or(Revision::ZERO, |last| last.mod_revision),
+                revision: marker.map_or(Revision::ZERO, |marker| marker.mod_revision),
             });
         }
-        for (resource, mut object) in effects.updated {
-            extras.preconditions.push(unchanged(resource, &object)?);
-            self.own_status(resource, &mut object);
+        for (resource, mut object) in effects.additional_writes {
+            extras
+                .preconditions
+                .push(unchanged_precondition(resource, &object)?);
+            self.record_status_manager(resource, &mut object);
             extras.ops.push(Op::Put {
-                key: key(resource, &object),
+                key: storage_key(resource, &object),
                 value: stored::encode(&object),
                 ttl: None,
             });
@@ -191,7 +193,7 @@ impl Engine {
     }
 
     /// Makes the server the manager of the fields that it has changed in the status of an object.
-    fn own_status(&self, resource: &'static Resource, object: &mut Value) {
+    fn record_status_manager(&self, resource: &'static Resource, object: &mut Value) {
         let kind = self.kinds.for_resource(resource).expect("it is served");
         let object_key = (object::namespace(object), object::name(object));
         if let Some(old) = kind.cache.get(object_key.0, object_key.1) {
@@ -213,14 +215,14 @@ impl Engine {
     }
 }
 
-fn key(resource: &Resource, object: &Value) -> bytes::Bytes {
-    let prefix = keys::resource(resource.group, resource.plural);
+fn storage_key(resource: &Resource, object: &Value) -> bytes::Bytes {
+    let prefix = keys::resource_prefix(resource.group, resource.plural);
     keys::object(&prefix, object::namespace(object), object::name(object))
 }
 
-fn unchanged(resource: &Resource, object: &Value) -> Result<Precondition, ApiError> {
+fn unchanged_precondition(resource: &Resource, object: &Value) -> Result<Precondition, ApiError> {
     Ok(Precondition::ModRevision {
-        key: key(resource, object),
-        revision: Revision(stated_revision(object)?),
+        key: storage_key(resource, object),
+        revision: Revision(parse_resource_version(object)?),
     })
 }

@@ -9,7 +9,7 @@ use kontiki_auth::authorizer::{Attributes, Authorizer, Decision, forbidden};
 use kontiki_auth::serviceaccount::SecretPatcher;
 use serde_json::Value;
 
-use super::{Engine, Part, RequestContext, Target, unavailable};
+use super::{Engine, RequestContext, Target, WritablePart, store_api_error};
 use crate::audit::RequestAudit;
 use crate::options::WriteOptions;
 use crate::patches::Patch;
@@ -21,13 +21,13 @@ impl ConsistentReader for Engine {
     }
 
     fn revision_of(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<u64> {
-        let kind = self.kinds.stored(group, plural)?;
+        let kind = self.kinds.storage_kind(group, plural)?;
         Some(kind.cache.get(namespace, name)?.revision)
     }
 
     async fn read_index(&self) -> Result<u64, ApiError> {
         let revision = self.store.read_index().await;
-        revision.map(|r| r.0).map_err(|e| unavailable(&e))
+        revision.map(|r| r.0).map_err(|e| store_api_error(&e))
     }
 }
 
@@ -39,7 +39,7 @@ impl SecretPatcher for Engine {
         name: &str,
         patch: &Value,
     ) -> Result<(), ApiError> {
-        let server = UserInfo::server();
+        let server = UserInfo::api_server();
         let options = WriteOptions {
             field_manager: "kube-apiserver".into(),
             ..WriteOptions::default()
@@ -52,7 +52,7 @@ impl SecretPatcher for Engine {
         };
         let patch = Patch::Merge(patch.to_string().into());
         let call = RequestContext::new(&server, options);
-        Box::pin(self.patch(target, Part::Object, &patch, &call))
+        Box::pin(self.patch(target, WritablePart::Object, &patch, &call))
             .await
             .map(drop)
     }
@@ -66,7 +66,9 @@ impl Engine {
 
     /// Whether the request is authorized, according to this master's cache.
     pub(crate) fn allows(&self, user: &UserInfo, attributes: &Attributes<'_>) -> bool {
-        self.authorizer.decide(user, attributes, self).is_allowed()
+        self.authorizer
+            .authorize_from_cache(user, attributes, self)
+            .is_allowed()
     }
 
     /// Authorizes a request, and records the decision for the audit log.
@@ -80,9 +82,9 @@ impl Engine {
         audit: Option<&RequestAudit>,
     ) -> Result<(), ApiError> {
         let decision = self.authorizer.authorize(user, attributes, self).await;
-        self.metrics.authorized(decision.is_allowed());
+        self.metrics.record_authorization(decision.is_allowed());
         if let Some(audit) = audit {
-            audit.authorized(user, &decision);
+            audit.record_authorization(user, &decision);
         }
         match decision {
             Decision::Allowed(_) => Ok(()),

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::write::WriteOutcome;
 use super::{
-    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, Written,
+    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, WriteResult,
     metadata, run_validation,
 };
 use crate::admission::{AdmissionRequest, Operation};
@@ -26,7 +26,7 @@ impl Engine {
         namespace: &str,
         new: Value,
         call: &RequestContext<'_>,
-    ) -> Result<Written, ApiError> {
+    ) -> Result<WriteResult, ApiError> {
         let generates_name = object::name(&new).is_empty()
             && !object::text(&new, &["metadata", "generateName"]).is_empty();
         if !generates_name {
@@ -44,12 +44,12 @@ impl Engine {
     }
 
     /// Creates the result of an apply, whose managed fields are complete.
-    pub(super) async fn create_applied(
+    pub(super) async fn create_from_apply(
         &self,
         target: Target<'_>,
         object: Value,
         call: &RequestContext<'_>,
-    ) -> Result<Written, ApiError> {
+    ) -> Result<WriteResult, ApiError> {
         let now = object::time_text(self.now());
         self.store_with_retries(target.kind, target.namespace, &object, call, &now)
             .await
@@ -78,7 +78,7 @@ impl Engine {
         namespace: &str,
         mut object: Value,
         call: &RequestContext<'_>,
-    ) -> Result<Written, ApiError> {
+    ) -> Result<WriteResult, ApiError> {
         let now = object::time_text(self.now());
         ensure_request_namespace(&mut object, kind, namespace)?;
         managed_fields::on_create(kind, &mut object, &call.options.field_manager, &now);
@@ -94,7 +94,7 @@ impl Engine {
         object: &Value,
         call: &RequestContext<'_>,
         now: &str,
-    ) -> Result<Written, ApiError> {
+    ) -> Result<WriteResult, ApiError> {
         let _service_lock = self.lock_services(kind).await;
         let mut has_caught_up = false;
         for _ in 0..CONFLICT_RETRIES_MAX {
@@ -104,10 +104,14 @@ impl Engine {
                 .await
             {
                 Ok(Some(written)) => return Ok(written),
-                Ok(None) => drop(self.catch_up().await?),
+                Ok(None) => drop(self.wait_for_read_index().await?),
                 // The rejection may be based on a stale cache.
-                Err(e) if !has_caught_up && is_from_cache(&e) && !call.is_refused_by_webhook() => {
-                    if self.catch_up().await? == applied_before {
+                Err(e)
+                    if !has_caught_up
+                        && may_be_due_to_stale_cache(&e)
+                        && !call.is_refused_by_webhook() =>
+                {
+                    if self.wait_for_read_index().await? == applied_before {
                         return Err(e);
                     }
                     has_caught_up = true;
@@ -131,13 +135,13 @@ impl Engine {
         new: Value,
         call: &RequestContext<'_>,
         now: &str,
-    ) -> Result<Option<Written>, ApiError> {
-        let cx = self.context(namespace, "", call, now);
+    ) -> Result<Option<WriteResult>, ApiError> {
+        let cx = self.strategy_context(namespace, "", call, now);
         let name = object::name(&new).to_owned();
         let mut request = AdmissionRequest {
             name: &name,
             object: Some(new),
-            ..call.admission(Operation::Create, kind, namespace)
+            ..call.admission_request(Operation::Create, kind, namespace)
         };
         let admitted = self.admit(&mut request, call).await?;
         let mut new = request.object.take().unwrap_or_default();
@@ -159,13 +163,13 @@ impl Engine {
             errors.extend(run_validation(kind, || kind.strategy.validate(&cx, &new)));
         }
         if !errors.is_empty() {
-            let (group, kind) = (kind.storage.group, kind.resource.kind);
+            let (group, kind) = (kind.storage_resource.group, kind.resource.kind);
             return Err(ApiError::invalid(group, kind, &name, &errors));
         }
         request.object = Some(new);
         let validated = self.validate(&request, call).await?;
         let mut new = request.object.take().unwrap_or_default();
-        call.warn_of(kind, "", &new, None);
+        call.add_object_warnings(kind, "", &new, None);
         if !matches!(
             object::text(&new, &["metadata", "resourceVersion"]),
             "" | "0"
@@ -184,16 +188,16 @@ impl Engine {
             let object = serde_json::to_vec(&new)
                 .expect("a value is written to memory")
                 .into();
-            return Ok(Some(Written {
+            return Ok(Some(WriteResult {
                 object,
                 created: true,
             }));
         }
-        let extras = admitted.and(validated);
+        let extras = admitted.merge(validated);
         let object_key = (namespace, name.as_str());
         // The expected revision 0 means that the object must not exist.
         match self.put(kind, object_key, &new, 0, extras, call).await? {
-            WriteOutcome::Written(object) => Ok(Some(Written {
+            WriteOutcome::Written(object) => Ok(Some(WriteResult {
                 object,
                 created: true,
             })),
@@ -213,7 +217,7 @@ impl Engine {
 }
 
 /// Whether an error may come from a stale cache. Conflicts come from the store itself.
-fn is_from_cache(e: &ApiError) -> bool {
+fn may_be_due_to_stale_cache(e: &ApiError) -> bool {
     (400..500).contains(&e.code())
         && !matches!(
             e.reason(),

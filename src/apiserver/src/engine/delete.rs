@@ -8,7 +8,7 @@ use kontiki_registry::GarbageCollectionPolicy;
 use serde_json::{Value, json};
 
 use super::list::ResourceVersionMatch;
-use super::update::{encode_unstored, without_revision};
+use super::update::{encode_unstored, without_resource_version};
 use super::write::ExtraTxnParts;
 use super::{
     CONFLICT_RETRIES_MAX, Engine, List, ListOptions, OBJECT_MODIFIED_MESSAGE, RequestContext,
@@ -25,10 +25,10 @@ const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 
 /// The outcome of a deletion.
-pub(crate) struct Deleted {
-    pub(crate) answer: DeleteResponseBody,
+pub(crate) struct DeleteResult {
+    pub(crate) body: DeleteResponseBody,
     /// Whether the object was removed from the store; finalizers and a grace period prevent that.
-    pub(crate) gone: bool,
+    pub(crate) is_removed: bool,
 }
 
 /// The body of the response to a deletion.
@@ -57,21 +57,21 @@ impl Engine {
         target: Target<'_>,
         options: &DeleteOptions,
         call: &RequestContext<'_>,
-    ) -> Result<Deleted, ApiError> {
+    ) -> Result<DeleteResult, ApiError> {
         let resource = target.kind.resource;
-        if let Some(why) = target.kind.strategy.forbids_deletion(target.name) {
+        if let Some(why) = target.kind.strategy.undeletable_reason(target.name) {
             return Err(ApiError::forbidden(resource, target.name, why));
         }
-        warn_of_default_propagation(target.kind, options, call);
+        warn_about_default_propagation(target.kind, options, call);
         for _ in 0..CONFLICT_RETRIES_MAX {
-            let entry = self.current(target).await?;
+            let entry = self.get_cached_or_sync(target).await?;
             if let Some(done) = self
                 .delete_entry(target.kind, &entry, options, call)
                 .await?
             {
                 return Ok(done);
             }
-            self.catch_up().await?;
+            self.wait_for_read_index().await?;
         }
         Err(ApiError::conflict(
             resource,
@@ -87,7 +87,7 @@ impl Engine {
         entry: &Entry,
         options: &DeleteOptions,
         call: &RequestContext<'_>,
-    ) -> Result<Option<Deleted>, ApiError> {
+    ) -> Result<Option<DeleteResult>, ApiError> {
         let old = entry.decode();
         let target = Target {
             kind,
@@ -98,7 +98,7 @@ impl Engine {
             name: target.name,
             old_object: Some(&old),
             delete_options: Some(options),
-            ..call.admission(Operation::Delete, kind, target.namespace)
+            ..call.admission_request(Operation::Delete, kind, target.namespace)
         };
         let allowed = self.admit_and_validate(request, call).await;
         if let Err(e) = allowed.and_then(|_| check_preconditions(kind, &old, options)) {
@@ -112,12 +112,12 @@ impl Engine {
         let object_key = (&*entry.namespace, &*entry.name);
         let is_dry_run = options.dry_run || call.options.dry_run;
         let still_deleting = |object| {
-            Some(Deleted {
-                answer: DeleteResponseBody::Object(object),
-                gone: false,
+            Some(DeleteResult {
+                body: DeleteResponseBody::Object(object),
+                is_removed: false,
             })
         };
-        match plan(kind, &old, options, now) {
+        match plan_delete(kind, &old, options, now) {
             DeletePlan::Unchanged if !self.is_latest(target, entry).await? => Ok(None),
             DeletePlan::Unchanged => Ok(still_deleting(entry.bytes().clone())),
             DeletePlan::SetDeletionTimestamp(new) if is_dry_run => {
@@ -133,7 +133,7 @@ impl Engine {
                     call,
                 )
                 .await?
-                .done()
+                .into_written()
                 .and_then(still_deleting)),
             DeletePlan::Remove(new) => {
                 if !is_dry_run {
@@ -152,12 +152,15 @@ impl Engine {
                         return Ok(None);
                     }
                 }
-                let answer = if kind.options.returns_deleted_object {
+                let body = if kind.options.returns_deleted_object {
                     DeleteResponseBody::Object(encode_unstored(new, entry.revision))
                 } else {
-                    DeleteResponseBody::Status(success(kind.resource, &old))
+                    DeleteResponseBody::Status(success_status(kind.resource, &old))
                 };
-                Ok(Some(Deleted { answer, gone: true }))
+                Ok(Some(DeleteResult {
+                    body,
+                    is_removed: true,
+                }))
             }
         }
     }
@@ -173,20 +176,21 @@ impl Engine {
     ) -> Result<List, ApiError> {
         // Upstream ignores the limit, and lists exactly at the requested resourceVersion, if there is one.
         list_options.limit = 0;
-        if list_options.matching == ResourceVersionMatch::Unset
+        if list_options.resource_version_match == ResourceVersionMatch::Unset
             && list_options.revision.is_some_and(|r| r > 0)
         {
-            list_options.matching = ResourceVersionMatch::Exact;
+            list_options.resource_version_match = ResourceVersionMatch::Exact;
         }
-        warn_of_default_propagation(kind, options, call);
+        warn_about_default_propagation(kind, options, call);
         let selected = self.list(kind, namespace, &list_options).await?;
         for entry in &selected.entries {
-            self.delete_one_of_many(kind, entry, options, call).await?;
+            self.delete_collection_item(kind, entry, options, call)
+                .await?;
         }
         Ok(selected)
     }
 
-    async fn delete_one_of_many(
+    async fn delete_collection_item(
         &self,
         kind: &Arc<Kind>,
         entry: &Arc<Entry>,
@@ -202,13 +206,13 @@ impl Engine {
             {
                 return Ok(());
             }
-            self.catch_up().await?;
+            self.wait_for_read_index().await?;
             let target = Target {
                 kind,
                 namespace: &entry.namespace,
                 name: &entry.name,
             };
-            match self.cached(target).await {
+            match self.get_cached(target).await {
                 Err(e) if e.is_not_found() => return Ok(()),
                 current => entry = current?,
             }
@@ -223,7 +227,7 @@ impl Engine {
 
 /// Adds the kind's warning, if it has one, to a deletion without a propagation policy. Jobs have one, because their pods are orphaned by
 /// default.
-fn warn_of_default_propagation(kind: &Kind, options: &DeleteOptions, call: &RequestContext<'_>) {
+fn warn_about_default_propagation(kind: &Kind, options: &DeleteOptions, call: &RequestContext<'_>) {
     let has_no_policy = options.propagation.is_none() && options.orphan_dependents.is_none();
     if let (true, Some(warning)) = (has_no_policy, kind.options.propagation_warning) {
         call.warn(vec![warning.into()]);
@@ -231,7 +235,7 @@ fn warn_of_default_propagation(kind: &Kind, options: &DeleteOptions, call: &Requ
 }
 
 /// The `Status` of a deletion.
-fn success(resource: &Resource, old: &Value) -> Value {
+fn success_status(resource: &Resource, old: &Value) -> Value {
     let mut details =
         json!({"name": object::name(old), "kind": resource.plural, "uid": object::uid(old)});
     if !resource.group.is_empty() {
@@ -245,7 +249,7 @@ pub(super) fn check_preconditions(
     old: &Value,
     options: &DeleteOptions,
 ) -> Result<(), ApiError> {
-    let resource = kind.storage;
+    let resource = kind.storage_resource;
     // Upstream's message names the kind, not the resource.
     let conflict = |why: String| {
         let qualified_kind = if resource.group.is_empty() {
@@ -273,23 +277,28 @@ pub(super) fn check_preconditions(
         object::text(old, &["metadata", "resourceVersion"]),
     );
     match (&options.uid, &options.resource_version) {
-        (Some(wanted), _) if wanted != uid => conflict(format!(
-            "the UID in the precondition ({wanted}) does not match the UID in record ({uid}). The object might have been deleted and then recreated"
+        (Some(expected), _) if expected != uid => conflict(format!(
+            "the UID in the precondition ({expected}) does not match the UID in record ({uid}). The object might have been deleted and then recreated"
         )),
-        (_, Some(wanted)) if wanted != revision => conflict(format!(
-            "the ResourceVersion in the precondition ({wanted}) does not match the ResourceVersion in record ({revision}). The object might have been modified"
+        (_, Some(expected)) if expected != revision => conflict(format!(
+            "the ResourceVersion in the precondition ({expected}) does not match the ResourceVersion in record ({revision}). The object might have been modified"
         )),
         _ => Ok(()),
     }
 }
 
-fn plan(kind: &Kind, old: &Value, options: &DeleteOptions, now: jiff::Timestamp) -> DeletePlan {
-    let mut new = without_revision(old);
+fn plan_delete(
+    kind: &Kind,
+    old: &Value,
+    options: &DeleteOptions,
+    now: jiff::Timestamp,
+) -> DeletePlan {
+    let mut new = without_resource_version(old);
     if kind.options.has_spec_finalizers {
         return super::namespaces::plan_deletion(new, options, now).map_or(
             DeletePlan::Unchanged,
-            |(new, gone)| {
-                if gone {
+            |(new, is_removable)| {
+                if is_removable {
                     DeletePlan::Remove(new)
                 } else {
                     DeletePlan::SetDeletionTimestamp(new)
@@ -299,7 +308,7 @@ fn plan(kind: &Kind, old: &Value, options: &DeleteOptions, now: jiff::Timestamp)
     }
     let deleting = object::get(old, &["metadata", "deletionTimestamp"]).is_some();
     if let (Some(finalizer), false) = (kind.options.deletion_finalizer, deleting) {
-        return DeletePlan::SetDeletionTimestamp(mark_definition(new, finalizer, now));
+        return DeletePlan::SetDeletionTimestamp(mark_crd_deleted(new, finalizer, now));
     }
     let grace = kind
         .strategy
@@ -317,10 +326,12 @@ fn plan(kind: &Kind, old: &Value, options: &DeleteOptions, now: jiff::Timestamp)
     }
     // Kinds without garbage collection keep their finalizers: no policy is requested, and orphaning is not the default.
     let finalizers = match kind.options.garbage_collection {
-        GarbageCollectionPolicy::Unsupported => finalizers(old, &DeleteOptions::default(), false),
+        GarbageCollectionPolicy::Unsupported => {
+            finalizers_with_propagation(old, &DeleteOptions::default(), false)
+        }
         policy => {
             let orphans = policy == GarbageCollectionPolicy::OrphanDependents;
-            finalizers(old, options, orphans)
+            finalizers_with_propagation(old, options, orphans)
         }
     };
     let has_finalizers = !finalizers.is_empty();
@@ -339,7 +350,7 @@ fn plan(kind: &Kind, old: &Value, options: &DeleteOptions, now: jiff::Timestamp)
         }
     }
     if grace_seconds > 0 || has_finalizers {
-        return if without_revision(old) == new {
+        return if without_resource_version(old) == new {
             DeletePlan::Unchanged
         } else {
             DeletePlan::SetDeletionTimestamp(new)
@@ -350,8 +361,8 @@ fn plan(kind: &Kind, old: &Value, options: &DeleteOptions, now: jiff::Timestamp)
 
 /// Marks a CustomResourceDefinition as deleted and adds the finalizer that deletes its objects. Grace period and propagation policy are
 /// ignored.
-fn mark_definition(mut definition: Value, finalizer: &str, now: jiff::Timestamp) -> Value {
-    let mut finalizers = finalizers(&definition, &DeleteOptions::default(), false);
+fn mark_crd_deleted(mut definition: Value, finalizer: &str, now: jiff::Timestamp) -> Value {
+    let mut finalizers = finalizers_with_propagation(&definition, &DeleteOptions::default(), false);
     if !finalizers.iter().any(|f| f == finalizer) {
         finalizers.push(finalizer.to_owned());
     }
@@ -406,15 +417,19 @@ fn seconds_after(time: jiff::Timestamp, seconds: i64) -> jiff::Timestamp {
 
 /// Whether this request has set the deletionTimestamp or changed the grace period.
 fn sets_deletion_timestamp(new: &Value, old: &Value) -> bool {
-    let marks = |v: &Value| {
+    let deletion_fields = |v: &Value| {
         ["deletionTimestamp", "deletionGracePeriodSeconds"]
             .map(|k| object::get(v, &["metadata", k]).cloned())
     };
-    marks(new) != marks(old)
+    deletion_fields(new) != deletion_fields(old)
 }
 
 /// The finalizers with those of the propagation policy.
-fn finalizers(old: &Value, options: &DeleteOptions, orphans_by_default: bool) -> Vec<String> {
+fn finalizers_with_propagation(
+    old: &Value,
+    options: &DeleteOptions,
+    orphans_by_default: bool,
+) -> Vec<String> {
     let present: Vec<&str> = object::list(old, &["metadata", "finalizers"])
         .iter()
         .filter_map(Value::as_str)
@@ -449,7 +464,7 @@ mod tests {
     fn propagation_adds_and_replaces_finalizers() {
         let old = json!({"metadata": {"finalizers": ["a/b", "orphan"]}});
         let with = |p| {
-            finalizers(
+            finalizers_with_propagation(
                 &old,
                 &DeleteOptions {
                     propagation: p,

@@ -5,9 +5,10 @@ use kontiki_api::{ApiError, Cause, disruption, labels, object};
 use serde_json::{Value, json};
 
 use super::delete::check_preconditions;
-use super::update::{UpdateSource, without_revision};
+use super::update::{UpdateSource, without_resource_version};
 use super::{
-    CONFLICT_RETRIES_MAX, Engine, MANAGER, OBJECT_MODIFIED_MESSAGE, Part, RequestContext, Target,
+    CONFLICT_RETRIES_MAX, Engine, MANAGER, OBJECT_MODIFIED_MESSAGE, RequestContext, Target,
+    WritablePart,
 };
 use crate::admission::{AdmissionRequest, Operation};
 use crate::cache::{Entry, Filter};
@@ -18,12 +19,13 @@ const DISRUPTED_PODS_MAX: usize = 2000;
 /// How long clients wait for a budget whose status is outdated.
 const RETRY_SECONDS: u32 = 10;
 
-const REFUSAL: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
+const BUDGET_VIOLATION_MESSAGE: &str =
+    "Cannot evict pod as it would violate the pod's disruption budget.";
 
 /// Why a pod may be evicted.
 enum EvictionGrounds {
     /// The pod's state needs no budget. The pod must be unchanged when it is deleted.
-    State,
+    PodState,
     /// A budget allows the disruption, there is no budget, or the pod has finished or is being deleted.
     Budget,
 }
@@ -50,8 +52,8 @@ impl Engine {
                 ..call.options.clone()
             },
         )
-        .fenced(call.fence)
-        .audited(call.audit);
+        .with_fence(call.fence)
+        .with_audit(call.audit);
         let result = self
             .evict_with_retries(target, eviction, options, eviction_call)
             .await;
@@ -71,8 +73,8 @@ impl Engine {
         let mut grounds = None;
         for _ in 0..CONFLICT_RETRIES_MAX {
             // Another master may have used up the budget.
-            self.catch_up().await?;
-            let entry = self.current(target).await?;
+            self.wait_for_read_index().await?;
+            let entry = self.get_cached_or_sync(target).await?;
             let pod = entry.decode();
             check_preconditions(target.kind, &pod, &options)?;
             // The decision applies only to this pod, not to a later pod of the same name.
@@ -85,12 +87,12 @@ impl Engine {
                     name: target.name,
                     object: Some(eviction.clone()),
                     old_object: Some(&pod),
-                    ..call.admission(Operation::Create, target.kind, target.namespace)
+                    ..call.admission_request(Operation::Create, target.kind, target.namespace)
                 };
                 self.admit_and_validate(request, call).await?;
                 grounds = Some(self.decide_eviction(target, &pod, call).await?);
             }
-            let requires_same_state = matches!(grounds, Some(EvictionGrounds::State));
+            let requires_same_state = matches!(grounds, Some(EvictionGrounds::PodState));
             if self
                 .delete_evicted(target, &entry, &options, requires_same_state, call)
                 .await?
@@ -116,8 +118,8 @@ impl Engine {
         let mut options = options.clone();
         let has_precondition = options.resource_version.is_some();
         if !options.dry_run {
-            let mut marked = without_revision(&entry.decode());
-            set_condition(&mut marked, &object::time_text(self.now()));
+            let mut marked = without_resource_version(&entry.decode());
+            set_disruption_target_condition(&mut marked, &object::time_text(self.now()));
             let object_key = (target.namespace, target.name);
             let Some(revision) = self
                 .put_existing(target.kind, object_key, &marked, entry.revision, call)
@@ -134,7 +136,7 @@ impl Engine {
             skips_webhooks: true,
             ..call.options.clone()
         };
-        let delete_call = &RequestContext::new(call.user, write_options).fenced(call.fence);
+        let delete_call = &RequestContext::new(call.user, write_options).with_fence(call.fence);
         match self.delete(target, &options, delete_call).await {
             Ok(_) => Ok(true),
             Err(e) if requires_same_state && !has_precondition && e.code() == 409 => Ok(false),
@@ -155,11 +157,11 @@ impl Engine {
             return Ok(EvictionGrounds::Budget);
         }
         if phase == "Pending" {
-            return Ok(EvictionGrounds::State);
+            return Ok(EvictionGrounds::PodState);
         }
         let budgets = self
             .kinds
-            .stored("policy", "poddisruptionbudgets")
+            .storage_kind("policy", "poddisruptionbudgets")
             .expect("they are served");
         let snapshot = budgets
             .cache
@@ -180,11 +182,11 @@ impl Engine {
             let (healthy, desired) = (count("currentHealthy"), count("desiredHealthy"));
             // Budgets protect ready pods only.
             if always_allows || (healthy >= desired && desired > 0) {
-                return Ok(EvictionGrounds::State);
+                return Ok(EvictionGrounds::PodState);
             }
         }
         let now = self.now();
-        let mut make_new = |old: &Value| disrupt(old, pod_target.name, now);
+        let mut make_new = |old: &Value| consume_disruption(old, pod_target.name, now);
         let target = Target {
             kind: &budgets,
             namespace: pod_target.namespace,
@@ -194,10 +196,10 @@ impl Engine {
             field_manager: MANAGER.into(),
             ..call.options.clone()
         };
-        let budget_call = &RequestContext::new(call.user, options).fenced(call.fence);
-        self.modify(
+        let budget_call = &RequestContext::new(call.user, options).with_fence(call.fence);
+        self.guaranteed_update(
             target,
-            Part::Status,
+            WritablePart::Status,
             budget_call,
             UpdateSource::Patch,
             &mut make_new,
@@ -222,8 +224,8 @@ fn is_ready(pod: &Value) -> bool {
         .any(|c| object::text(c, &["type"]) == "Ready" && object::text(c, &["status"]) == "True")
 }
 
-fn refusal(budget: &str, retry_after_seconds: u32, why: String) -> ApiError {
-    let mut e = ApiError::too_many_requests(REFUSAL, retry_after_seconds);
+fn budget_exceeded_error(budget: &str, retry_after_seconds: u32, why: String) -> ApiError {
+    let mut e = ApiError::too_many_requests(BUDGET_VIOLATION_MESSAGE, retry_after_seconds);
     let message = if why.is_empty() {
         format!("The disruption budget {budget} is still being processed by the server.")
     } else {
@@ -238,7 +240,7 @@ fn refusal(budget: &str, retry_after_seconds: u32, why: String) -> ApiError {
 }
 
 /// The budget after it has allowed the disruption of this pod.
-fn disrupt(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result<Value, ApiError> {
+fn consume_disruption(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result<Value, ApiError> {
     let name = object::name(budget);
     let count = |key: &str| object::int(budget, &["status", key]).unwrap_or(0);
     let forbidden = |why: &str| {
@@ -247,7 +249,7 @@ fn disrupt(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result<Value, Api
     };
     let generation = object::int(budget, &["metadata", "generation"]).unwrap_or(0);
     if count("observedGeneration") < generation {
-        return Err(refusal(name, RETRY_SECONDS, String::new()));
+        return Err(budget_exceeded_error(name, RETRY_SECONDS, String::new()));
     }
     let allowed = count("disruptionsAllowed");
     if allowed < 0 {
@@ -260,7 +262,7 @@ fn disrupt(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result<Value, Api
         );
     }
     if allowed == 0 {
-        return Err(refusal(name, 0, explain_budget(budget)));
+        return Err(budget_exceeded_error(name, 0, explain_budget(budget)));
     }
     let mut new = budget.clone();
     let status = object::map_mut(&mut new, &["status"]);
@@ -304,7 +306,7 @@ fn explain_budget(budget: &Value) -> String {
 }
 
 /// Sets the condition `DisruptionTarget`.
-fn set_condition(pod: &mut Value, now: &str) {
+fn set_disruption_target_condition(pod: &mut Value, now: &str) {
     let status = object::map_mut(pod, &["status"]);
     let conditions = status.entry("conditions").or_insert_with(|| json!([]));
     let Some(list) = conditions.as_array_mut() else {
@@ -331,8 +333,8 @@ mod tests {
         json!({"metadata": {"name": "b", "generation": 2}, "spec": {"selector": {"matchLabels": {"a": "b"}}}, "status": status})
     }
 
-    fn disrupted(status: &Value) -> Result<Value, (u16, String)> {
-        let done = disrupt(&budget(status), "p", jiff::Timestamp::UNIX_EPOCH);
+    fn status_after_eviction(status: &Value) -> Result<Value, (u16, String)> {
+        let done = consume_disruption(&budget(status), "p", jiff::Timestamp::UNIX_EPOCH);
         let why = |e: ApiError| {
             let cause = e.0.causes.first().map(|c| c.message.clone());
             (e.code(), cause.unwrap_or(e.0.message))
@@ -342,7 +344,8 @@ mod tests {
 
     #[test]
     fn an_eviction_uses_up_the_budget() {
-        let status = disrupted(&json!({"observedGeneration": 2, "disruptionsAllowed": 1}));
+        let status =
+            status_after_eviction(&json!({"observedGeneration": 2, "disruptionsAllowed": 1}));
         let status = status.expect("allowed");
         assert_eq!(status["disruptionsAllowed"], 0);
         assert_eq!(
@@ -354,13 +357,19 @@ mod tests {
 
     #[test]
     fn refusals_explain_the_budget() {
-        let still = "The disruption budget b is still being processed by the server.";
-        assert_eq!(disrupted(&json!({})), Err((429, still.into())));
+        let unprocessed = "The disruption budget b is still being processed by the server.";
+        assert_eq!(
+            status_after_eviction(&json!({})),
+            Err((429, unprocessed.into()))
+        );
         let counted = json!({"observedGeneration": 2, "disruptionsAllowed": 0, "currentHealthy": 1, "desiredHealthy": 2});
         let needs = "The disruption budget b needs 2 healthy pods and has 1 currently";
-        assert_eq!(disrupted(&counted), Err((429, needs.into())));
+        assert_eq!(status_after_eviction(&counted), Err((429, needs.into())));
         let negative = json!({"observedGeneration": 2, "disruptionsAllowed": -1});
-        assert_eq!(disrupted(&negative).expect_err("refused").0, 403);
+        assert_eq!(
+            status_after_eviction(&negative).expect_err("refused").0,
+            403
+        );
     }
 
     #[test]

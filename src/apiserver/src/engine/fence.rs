@@ -6,7 +6,7 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_raft::{Op, Precondition, Revision, Txn, TxnOutcome};
 use serde::{Deserialize, Serialize};
 
-use super::{Engine, unavailable};
+use super::{Engine, store_api_error};
 use crate::keys;
 
 /// How often the fence is written again after a conflict with another master.
@@ -29,15 +29,18 @@ impl Engine {
     ///
     /// # Errors
     /// Another master has written it in a later term, or the store is unavailable.
-    pub(crate) async fn lead(&self, leader: &Leader) -> Result<u64, ApiError> {
+    pub(crate) async fn acquire_fence(&self, leader: &Leader) -> Result<u64, ApiError> {
         let key = Bytes::from_static(keys::LEADER);
         for _ in 0..TRIES_MAX {
-            self.catch_up().await?;
-            let stored = self.store.get(&key, None).map_err(|e| unavailable(&e))?;
-            let known = stored
+            self.wait_for_read_index().await?;
+            let stored = self
+                .store
+                .get(&key, None)
+                .map_err(|e| store_api_error(&e))?;
+            let stored_leader = stored
                 .as_ref()
                 .and_then(|kv| serde_json::from_slice::<Leader>(&kv.value).ok());
-            if let Some(current) = known
+            if let Some(current) = stored_leader
                 && current.cluster == leader.cluster
                 && current.term > leader.term
             {
@@ -58,7 +61,7 @@ impl Engine {
                 ttl: None,
             }];
             let outcome = self.store.txn(Txn { preconditions, ops }).await;
-            match outcome.map_err(|e| unavailable(&e))? {
+            match outcome.map_err(|e| store_api_error(&e))? {
                 TxnOutcome::Committed { revision } => return Ok(revision.0),
                 TxnOutcome::PreconditionFailed { .. } => {}
             }

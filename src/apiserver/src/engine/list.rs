@@ -5,11 +5,11 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
 use kontiki_api::field::{Error, Path};
-use kontiki_api::{ApiError, fields, labels};
+use kontiki_api::{ApiError, field_selector, labels};
 use kontiki_raft::{Range, Revision, StoreError};
 use serde::{Deserialize, Serialize};
 
-use super::{Engine, read, unavailable};
+use super::{Engine, read, store_api_error};
 use crate::cache::{Entry, Filter};
 use crate::keys;
 use crate::kind::Kind;
@@ -31,12 +31,12 @@ pub(crate) enum ResourceVersionMatch {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ListOptions {
     pub(crate) labels: labels::Selector,
-    pub(crate) fields: fields::Selector,
+    pub(crate) fields: field_selector::Selector,
     pub(crate) limit: usize,
-    pub(crate) token: String,
+    pub(crate) continue_token: String,
     /// `None` for the newest state.
     pub(crate) revision: Option<u64>,
-    pub(crate) matching: ResourceVersionMatch,
+    pub(crate) resource_version_match: ResourceVersionMatch,
 }
 
 /// A list, or a page of one.
@@ -44,9 +44,9 @@ pub(crate) struct List {
     pub(crate) entries: Vec<Arc<Entry>>,
     pub(crate) revision: u64,
     /// The token of the next page; empty on the last.
-    pub(crate) token: String,
+    pub(crate) continue_token: String,
     /// The number of objects after this page, where it is known.
-    pub(crate) remaining: Option<u64>,
+    pub(crate) remaining_item_count: Option<u64>,
 }
 
 impl ListOptions {
@@ -100,7 +100,7 @@ impl ListOptions {
         if !errors.is_empty() {
             return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &errors));
         }
-        let (labels, fields) = selectors(query, kind)?;
+        let (labels, fields) = parse_selectors(query, kind)?;
         if !token.is_empty() && !revision.is_empty() && revision != "0" {
             return Err(ApiError::bad_request(
                 "specifying resource version is not allowed when using continue",
@@ -114,9 +114,9 @@ impl ListOptions {
             labels,
             fields,
             limit: usize::try_from(limit).unwrap_or(0),
-            token: token.to_owned(),
+            continue_token: token.to_owned(),
             revision: parse_revision(revision)?,
-            matching: parsed,
+            resource_version_match: parsed,
         })
     }
 }
@@ -138,14 +138,14 @@ pub(super) fn parse_revision(text: &str) -> Result<Option<u64>, ApiError> {
 }
 
 /// Parses the selectors of a query and checks that the kind has the fields.
-pub(super) fn selectors(
+pub(super) fn parse_selectors(
     query: &Query,
     kind: &Kind,
-) -> Result<(labels::Selector, fields::Selector), ApiError> {
+) -> Result<(labels::Selector, field_selector::Selector), ApiError> {
     let labels =
         labels::Selector::parse(query.get("labelSelector")).map_err(ApiError::bad_request)?;
-    let mut fields =
-        fields::Selector::parse(query.get("fieldSelector")).map_err(ApiError::bad_request)?;
+    let mut fields = field_selector::Selector::parse(query.get("fieldSelector"))
+        .map_err(ApiError::bad_request)?;
     fields
         .terms
         .retain(|term| !(term.field.is_empty() && term.value.is_empty()));
@@ -155,12 +155,12 @@ pub(super) fn selectors(
             term.field = kind.strategy.to_storage_field_name(&term.field);
         }
         let field = term.field.as_str();
-        let known = field == "metadata.name"
+        let is_supported = field == "metadata.name"
             || (field == "metadata.namespace")
             || selectable.contains(&field);
-        if !known {
+        if !is_supported {
             return Err(ApiError::bad_request(
-                if selectable.is_empty() && kind.custom().is_none() {
+                if selectable.is_empty() && kind.custom_resource().is_none() {
                     format!(
                         "{field:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
                     )
@@ -186,7 +186,7 @@ struct ContinueToken {
 
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 /// The revision of a token that continues with the newest state.
-const INCONSISTENT: i64 = -1;
+const INCONSISTENT_REVISION: i64 = -1;
 
 impl ContinueToken {
     fn encode(start: &str, revision: i64) -> String {
@@ -244,11 +244,11 @@ impl Engine {
             options.fields.clone(),
             !kind.resource.namespaced,
         );
-        if !options.token.is_empty() {
+        if !options.continue_token.is_empty() {
             return self.continue_list(kind, namespace, &filter, options).await;
         }
-        let exact = options.matching == ResourceVersionMatch::Exact
-            || (options.matching == ResourceVersionMatch::Unset && options.limit > 0);
+        let exact = options.resource_version_match == ResourceVersionMatch::Exact
+            || (options.resource_version_match == ResourceVersionMatch::Unset && options.limit > 0);
         match options.revision {
             Some(r) if r > 0 && exact => {
                 self.wait_for_revision(r).await?;
@@ -258,7 +258,7 @@ impl Engine {
                     start: String::new(),
                 };
                 let page = self
-                    .page(&page_start, &filter, options.limit, Some(r))
+                    .read_page_from_store(&page_start, &filter, options.limit, Some(r))
                     .await;
                 return page.map_err(ApiError::from);
             }
@@ -266,7 +266,7 @@ impl Engine {
             None => {}
         }
         let current_revision = match options.revision {
-            None => self.catch_up().await?,
+            None => self.wait_for_read_index().await?,
             Some(_) => self.store.applied_revision().0,
         };
         // Upstream's watch cache ignores the limit for revision 0.
@@ -276,24 +276,27 @@ impl Engine {
         } else {
             usize::MAX
         };
-        let (entries, rest, revision) = self.snapshot(kind, &filter, limit).await?;
+        let (entries, rest, revision) = self.read_from_cache(kind, &filter, limit).await?;
         let revision = revision.max(current_revision);
         let Some(last) = entries.last().filter(|_| rest > 0) else {
             return Ok(List {
                 entries,
                 revision,
-                token: String::new(),
-                remaining: None,
+                continue_token: String::new(),
+                remaining_item_count: None,
             });
         };
         let start = relative_key(last, namespace);
-        let token = ContinueToken::encode(&start, i64::try_from(revision).unwrap_or(INCONSISTENT));
+        let token = ContinueToken::encode(
+            &start,
+            i64::try_from(revision).unwrap_or(INCONSISTENT_REVISION),
+        );
         let remaining = (!filter.has_selectors()).then_some(rest as u64);
         Ok(List {
             entries,
             revision,
-            token,
-            remaining,
+            continue_token: token,
+            remaining_item_count: remaining,
         })
     }
 
@@ -305,20 +308,22 @@ impl Engine {
         filter: &Filter,
         options: &ListOptions,
     ) -> Result<List, ApiError> {
-        let token = ContinueToken::decode(&options.token)?;
+        let token = ContinueToken::decode(&options.continue_token)?;
         let page_start = PageStart {
             kind,
             namespace,
             start: token.start.clone(),
         };
         let Ok(revision) = u64::try_from(token.revision) else {
-            self.catch_up().await?;
-            let page = self.page(&page_start, filter, options.limit, None).await;
+            self.wait_for_read_index().await?;
+            let page = self
+                .read_page_from_store(&page_start, filter, options.limit, None)
+                .await;
             return page.map_err(ApiError::from);
         };
         self.wait_for_revision(revision).await?;
         let page = self
-            .page(&page_start, filter, options.limit, Some(revision))
+            .read_page_from_store(&page_start, filter, options.limit, Some(revision))
             .await;
         page.map_err(|e| match e {
             PageError::Store(StoreError::Compacted { .. }) => {
@@ -329,8 +334,8 @@ impl Engine {
                      objects that were created, modified, or deleted between the time the first chunk was returned and \
                      now may show up in the list.",
                 );
-                let token = ContinueToken { revision: INCONSISTENT, ..token };
-                e.0.continue_token = ContinueToken::encode(token.start.trim_end_matches('\0'), INCONSISTENT);
+                let token = ContinueToken { revision: INCONSISTENT_REVISION, ..token };
+                e.0.continue_token = ContinueToken::encode(token.start.trim_end_matches('\0'), INCONSISTENT_REVISION);
                 e
             }
             e => e.into(),
@@ -339,21 +344,21 @@ impl Engine {
 
     /// Returns the first matching objects in the version of the kind, the number of matches beyond the limit, and the newest revision of
     /// the resource.
-    async fn snapshot(
+    async fn read_from_cache(
         &self,
         kind: &Kind,
         filter: &Filter,
         limit: usize,
     ) -> Result<(Vec<Arc<Entry>>, usize, u64), ApiError> {
         // Labels and fields of custom resources can differ between versions: all are converted before they are selected.
-        let selects_converted = kind.form.is_some() && filter.has_selectors();
-        let snapshot = if selects_converted {
+        let selects_after_conversion = kind.form.is_some() && filter.has_selectors();
+        let snapshot = if selects_after_conversion {
             kind.cache.snapshot(&filter.version_independent())
         } else {
             kind.cache.snapshot(filter)
         };
         let mut entries = snapshot.entries;
-        if selects_converted {
+        if selects_after_conversion {
             entries = self.converter.convert(kind, entries).await?;
             entries.retain(|e| filter.matches(e));
         }
@@ -364,7 +369,7 @@ impl Engine {
     }
 
     /// A page from the store's history.
-    async fn page(
+    async fn read_page_from_store(
         &self,
         page_start: &PageStart<'_>,
         filter: &Filter,
@@ -393,7 +398,7 @@ impl Engine {
             at_revision = Some(page.revision);
             let stored = page.kvs.iter().filter_map(|kv| {
                 let (_, object_key) = keys::split(&kv.key)?;
-                page_start.kind.cache.loaded_entry(object_key, kv)
+                page_start.kind.cache.reuse_or_decode_entry(object_key, kv)
             });
             let converted = self
                 .converter
@@ -408,8 +413,8 @@ impl Engine {
                 if limit > 0 && entries.len() == limit && more {
                     let last = entries.last().expect("the page is full");
                     let token_revision = match revision {
-                        Some(r) => i64::try_from(r).unwrap_or(INCONSISTENT),
-                        None => i64::try_from(page.revision.0).unwrap_or(INCONSISTENT),
+                        Some(r) => i64::try_from(r).unwrap_or(INCONSISTENT_REVISION),
+                        None => i64::try_from(page.revision.0).unwrap_or(INCONSISTENT_REVISION),
                     };
                     let token = ContinueToken::encode(
                         &relative_key(last, page_start.namespace),
@@ -419,8 +424,8 @@ impl Engine {
                     return Ok(List {
                         entries,
                         revision: page.revision.0,
-                        token,
-                        remaining,
+                        continue_token: token,
+                        remaining_item_count: remaining,
                     });
                 }
             }
@@ -428,8 +433,8 @@ impl Engine {
                 return Ok(List {
                     entries,
                     revision: page.revision.0,
-                    token: String::new(),
-                    remaining: None,
+                    continue_token: String::new(),
+                    remaining_item_count: None,
                 });
             }
             range = range.after(&page.kvs.last().expect("there is more").key);
@@ -443,7 +448,7 @@ impl Engine {
 enum PageError {
     Store(StoreError),
     /// The objects cannot be converted.
-    Refused(ApiError),
+    Conversion(ApiError),
 }
 
 impl From<StoreError> for PageError {
@@ -454,7 +459,7 @@ impl From<StoreError> for PageError {
 
 impl From<ApiError> for PageError {
     fn from(e: ApiError) -> PageError {
-        PageError::Refused(e)
+        PageError::Conversion(e)
     }
 }
 
@@ -464,8 +469,8 @@ impl From<PageError> for ApiError {
             PageError::Store(StoreError::FutureRevision { requested, current }) => {
                 read::resource_version_too_large(requested.0, current.0)
             }
-            PageError::Store(e) => unavailable(&e),
-            PageError::Refused(e) => e,
+            PageError::Store(e) => store_api_error(&e),
+            PageError::Conversion(e) => e,
         }
     }
 }

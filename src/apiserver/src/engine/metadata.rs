@@ -61,8 +61,9 @@ pub(super) fn update_generation(new: &mut Value, old: &Value, kind: &Kind) {
         return;
     }
     let generation = object::int(old, &["metadata", "generation"]).unwrap_or(0);
-    let metadata_counts = kind.strategy.metadata_changes_generation(new, old);
-    let changed = i64::from(metadata_counts || desired_state(new).ne(desired_state(old)));
+    let metadata_changes_generation = kind.strategy.metadata_changes_generation(new, old);
+    let changed =
+        i64::from(metadata_changes_generation || desired_state(new).ne(desired_state(old)));
     get_mut(new).insert("generation".into(), (generation + changed).into());
 }
 
@@ -119,12 +120,12 @@ pub(super) fn validate(object: &Value, kind: &Kind) -> Vec<Error> {
             "must be greater than or equal to 0",
         ));
     }
-    common(object, &meta, kind, &mut errors);
+    validate_common_fields(object, &meta, kind, &mut errors);
     errors
 }
 
 /// Validates labels, annotations, owner references and finalizers.
-fn common(object: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
+fn validate_common_fields(object: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
     let entries = |key: &str| {
         object::get(object, &["metadata", key])
             .and_then(Value::as_object)
@@ -159,7 +160,7 @@ fn common(object: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
     if bytes > ANNOTATIONS_BYTES_MAX {
         errors.push(Error::too_long(&path, ANNOTATIONS_BYTES_MAX));
     }
-    owners(
+    validate_owner_references(
         object::list(object, &["metadata", "ownerReferences"]),
         &meta.child("ownerReferences"),
         errors,
@@ -199,7 +200,7 @@ fn common(object: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
     }
 }
 
-fn owners(refs: &[Value], path: &Path, errors: &mut Vec<Error>) {
+fn validate_owner_references(refs: &[Value], path: &Path, errors: &mut Vec<Error>) {
     let mut controllers = Vec::new();
     for owner in refs {
         let text = |k: &str| object::text(owner, &[k]);
@@ -280,11 +281,11 @@ pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Erro
         }
     }
     // Upstream validates the metadata of some kinds twice, and reports each error twice.
-    if kind.options.metadata_validation_passes_on_update > 2 {
+    if kind.options.upstream_metadata_error_repeats > 2 {
         errors.extend(errors.clone());
     }
-    for _ in 0..kind.options.metadata_validation_passes_on_update {
-        common(new, &meta, kind, &mut errors);
+    for _ in 0..kind.options.upstream_metadata_error_repeats {
+        validate_common_fields(new, &meta, kind, &mut errors);
     }
     errors
 }

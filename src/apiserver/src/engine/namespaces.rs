@@ -24,7 +24,11 @@ pub(super) struct DecodedNamespaces(Mutex<HashMap<Box<str>, Decoded>>);
 
 impl NamespaceReader for Engine {
     fn namespace(&self, name: &str) -> Option<Arc<Value>> {
-        let entry = self.kinds.stored("", "namespaces")?.cache.get("", name)?;
+        let entry = self
+            .kinds
+            .storage_kind("", "namespaces")?
+            .cache
+            .get("", name)?;
         let mut decoded = self.decoded_namespaces.0.lock();
         if let Some((revision, object)) = decoded.get(name)
             && *revision == entry.revision

@@ -4,7 +4,9 @@ use kontiki_api::{ApiError, Reason, object};
 use serde_json::Value;
 
 use super::update::UpdateSource;
-use super::{Engine, OBJECT_MODIFIED_MESSAGE, Part, RequestContext, Target, Written, metadata};
+use super::{
+    Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, WritablePart, WriteResult, metadata,
+};
 use crate::managed_fields;
 use crate::patches::{self, Patch};
 
@@ -13,20 +15,20 @@ impl Engine {
     pub(crate) async fn patch(
         &self,
         target: Target<'_>,
-        part: Part,
+        part: WritablePart,
         patch: &Patch,
         call: &RequestContext<'_>,
-    ) -> Result<Written, ApiError> {
+    ) -> Result<WriteResult, ApiError> {
         if let Patch::Apply(config) = patch {
             return self.apply(target, part, config, call).await;
         }
-        let mut make = |old: &Value| {
+        let mut build_new = |old: &Value| {
             let (new, warnings) =
                 patches::apply(target.kind, old, patch, call.options.field_validation)?;
             call.warn(warnings);
             Ok(new)
         };
-        self.modify(target, part, call, UpdateSource::Patch, &mut make)
+        self.guaranteed_update(target, part, call, UpdateSource::Patch, &mut build_new)
             .await
     }
 
@@ -34,10 +36,10 @@ impl Engine {
     async fn apply(
         &self,
         target: Target<'_>,
-        part: Part,
+        part: WritablePart,
         config: &Value,
         call: &RequestContext<'_>,
-    ) -> Result<Written, ApiError> {
+    ) -> Result<WriteResult, ApiError> {
         let now = object::time_text(self.now());
         let config_name = object::name(config);
         if !config_name.is_empty() && config_name != target.name {
@@ -54,12 +56,12 @@ impl Engine {
             part.subresource(),
             now.as_str(),
         );
-        match self.current(target).await {
-            Err(e) if e.is_not_found() && part == Part::Object => {
+        match self.get_cached_or_sync(target).await {
+            Err(e) if e.is_not_found() && part == WritablePart::Object => {
                 self.authorize_creation(target, call).await?;
                 if target
                     .kind
-                    .custom()
+                    .custom_resource()
                     .is_some_and(|c| c.definition().is_terminating)
                 {
                     let why = "create not allowed while custom resource definition is terminating";
@@ -67,7 +69,7 @@ impl Engine {
                 }
                 let force = call.options.force;
                 let new = managed_fields::apply(target.kind, None, &config, manager, force, &[])?;
-                match self.create_applied(target, new, call).await {
+                match self.create_from_apply(target, new, call).await {
                     // Another client has created the object meanwhile: the configuration is applied to it.
                     Err(e) if e.reason() == Reason::AlreadyExists => {}
                     other => return other,
@@ -85,16 +87,17 @@ impl Engine {
             .as_ref()
             .is_some_and(|f| f.webhook.is_some());
         let (live, versions) = if has_webhook {
-            let live = self.current(target).await?.decode();
+            let live = self.get_cached_or_sync(target).await?.decode();
             // This trial apply is forced (`true`): conflicts are detected by the real one below.
             let new = managed_fields::apply(target.kind, Some(&live), &config, manager, true, &[])?;
-            let versions = self.changes_in_versions(target.kind, &live, &new, part.subresource());
+            let versions =
+                self.field_changes_in_other_versions(target.kind, &live, &new, part.subresource());
             let versions = versions.await?;
             (live, versions)
         } else {
             (Value::Null, Vec::new())
         };
-        let mut make = |old: &Value| {
+        let mut build_new = |old: &Value| {
             if !versions.is_empty() && *old != live {
                 return Err(ApiError::conflict(
                     target.kind.resource,
@@ -104,7 +107,7 @@ impl Engine {
             }
             managed_fields::apply(target.kind, Some(old), &config, manager, force, &versions)
         };
-        self.modify(target, part, call, UpdateSource::Apply, &mut make)
+        self.guaranteed_update(target, part, call, UpdateSource::Apply, &mut build_new)
             .await
     }
 }

@@ -23,10 +23,10 @@ impl Engine {
         revision: Option<u64>,
     ) -> Result<Arc<Entry>, ApiError> {
         match revision {
-            None => drop(self.catch_up().await?),
+            None => drop(self.wait_for_read_index().await?),
             Some(r) => self.wait_for_revision(r).await?,
         }
-        self.cached(target).await
+        self.get_cached(target).await
     }
 
     /// Waits until this master has applied the revision.

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::create::ensure_request_namespace;
 use super::update::{UpdateSource, check_name};
 use super::write::ExtraTxnParts;
-use super::{Engine, Part, RequestContext, Target, metadata};
+use super::{Engine, RequestContext, Target, WritablePart, metadata};
 use crate::admission::AdmissionRequest;
 use crate::kind::Kind;
 use crate::patches::{self, Patch};
@@ -19,13 +19,13 @@ impl Engine {
     pub(crate) async fn get_scale(&self, target: Target<'_>) -> Result<Value, ApiError> {
         let workload = self.get(target, None).await?.decode();
         let scale = scale_of(target.kind, &workload);
-        if let (Some(paths), None) = (custom_scale(target.kind), replicas_of(&scale)) {
+        if let (Some(paths), None) = (custom_scale_paths(target.kind), replicas_of(&scale)) {
             let path = &paths.spec_replicas.text;
             return Err(ApiError::internal(format!(
                 "the spec replicas field {path:?} does not exist"
             )));
         }
-        Ok(without_zero(scale))
+        Ok(omit_zero_replicas(scale))
     }
 
     /// Sets the replicas of a workload from a `Scale`.
@@ -38,8 +38,8 @@ impl Engine {
         check_name(&scale, target)?;
         let mut scale = scale;
         ensure_request_namespace(&mut scale, target.kind, target.namespace)?;
-        let mut make = |_: &Value| Ok(scale.clone());
-        self.modify_scale(target, call, &mut make).await
+        let mut build_scale = |_: &Value| Ok(scale.clone());
+        self.modify_scale(target, call, &mut build_scale).await
     }
 
     /// Patches the scale of a workload.
@@ -50,10 +50,10 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<Value, ApiError> {
         let schema = schemas::for_kind("autoscaling", "v1", "Scale");
-        let mut make = |old: &Value| {
+        let mut build_scale = |old: &Value| {
             patches::apply_to_unstored(schema, SCALE, old, patch, call.options.field_validation)
         };
-        self.modify_scale(target, call, &mut make).await
+        self.modify_scale(target, call, &mut build_scale).await
     }
 
     async fn modify_scale(
@@ -64,7 +64,7 @@ impl Engine {
     ) -> Result<Value, ApiError> {
         let mut make_workload = |old: &Value| {
             let scale = make_scale(&scale_of(target.kind, old))?;
-            if let (Some(paths), None) = (custom_scale(target.kind), replicas_of(&scale)) {
+            if let (Some(paths), None) = (custom_scale_paths(target.kind), replicas_of(&scale)) {
                 let path = &paths.spec_replicas.text;
                 return Err(ApiError::bad_request(format!(
                     "the spec replicas field {path:?} cannot be empty"
@@ -72,7 +72,7 @@ impl Engine {
             }
             let replicas = replicas_of(&scale).unwrap_or(0);
             // The replicas of a custom resource are validated with the rest of the object.
-            if replicas < 0 && target.kind.custom().is_none() {
+            if replicas < 0 && target.kind.custom_resource().is_none() {
                 let path = Path::new("spec").child("replicas");
                 let e = Error::invalid(&path, replicas, "must be greater than or equal to 0");
                 return Err(ApiError::invalid("autoscaling", "Scale", target.name, &[e]));
@@ -90,9 +90,9 @@ impl Engine {
             Ok(new)
         };
         let written = self
-            .modify(
+            .guaranteed_update(
                 target,
-                Part::Object,
+                WritablePart::Object,
                 call,
                 UpdateSource::Scale,
                 &mut make_workload,
@@ -100,7 +100,7 @@ impl Engine {
             .await?;
         let workload: Value =
             serde_json::from_slice(&written.object).expect("the engine gives JSON");
-        Ok(without_zero(scale_of(target.kind, &workload)))
+        Ok(omit_zero_replicas(scale_of(target.kind, &workload)))
     }
 
     /// Runs both admission phases on the `Scale` of a workload that is updated. Plugins see only the `Scale`, not the workload.
@@ -137,7 +137,7 @@ impl Engine {
 }
 
 fn set_replicas(kind: &Kind, workload: &mut Value, replicas: i64) {
-    match custom_scale(kind) {
+    match custom_scale_paths(kind) {
         None => {
             let spec = object::map_mut(workload, &["spec"]);
             spec.insert("replicas".into(), replicas.into());
@@ -159,19 +159,19 @@ pub(super) fn drop_manager_of_zero_replicas(kind: &Kind, workload: &mut Value) {
 }
 
 /// The kind of the subresource.
-pub(crate) const SCALE: kontiki_schema::Expected<'static> = kontiki_schema::Expected {
+pub(crate) const SCALE: kontiki_schema::ExpectedKind<'static> = kontiki_schema::ExpectedKind {
     group: "autoscaling",
     version: "v1",
     kind: "Scale",
 };
 
 /// The paths of the scale fields in a custom resource.
-fn custom_scale(kind: &Kind) -> Option<&ScalePaths> {
-    kind.custom()?.version().scale.as_ref()
+fn custom_scale_paths(kind: &Kind) -> Option<&ScalePaths> {
+    kind.custom_resource()?.version().scale.as_ref()
 }
 
 /// The scale as it is encoded, without replicas if they are 0.
-fn without_zero(mut scale: Value) -> Value {
+fn omit_zero_replicas(mut scale: Value) -> Value {
     if replicas_of(&scale) == Some(0) {
         scale["spec"] = json!({});
     }
@@ -185,11 +185,11 @@ fn replicas_of(scale: &Value) -> Option<i64> {
 
 /// Builds the `Scale` of a workload. For a custom resource it may lack the replicas.
 fn scale_of(kind: &Kind, value: &Value) -> Value {
-    let (replicas, observed, selector) = match custom_scale(kind) {
+    let (replicas, observed, selector) = match custom_scale_paths(kind) {
         None => (
             object::int(value, &["spec", "replicas"]),
             object::int(value, &["status", "replicas"]),
-            selector(value.pointer("/spec/selector")),
+            selector_text(value.pointer("/spec/selector")),
         ),
         Some(paths) => {
             let replicas = paths
@@ -231,7 +231,7 @@ fn scale_of(kind: &Kind, value: &Value) -> Value {
 }
 
 /// The selector as text, sorted by key.
-fn selector(v: Option<&Value>) -> String {
+fn selector_text(v: Option<&Value>) -> String {
     let Some(v) = v else { return String::new() };
     let is_label_map = v.get("matchLabels").is_none() && v.get("matchExpressions").is_none();
     let parsed = if is_label_map {

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::write::ExtraTxnParts;
 use super::{
-    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, Part, RequestContext, Target, Written,
-    create, metadata, run_validation, scale, stated_revision,
+    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, WritablePart,
+    WriteResult, create, metadata, parse_resource_version, run_validation, scale,
 };
 use crate::admission::{AdmissionRequest, Operation};
 use crate::managed_fields;
@@ -39,19 +39,19 @@ impl Engine {
     pub(crate) async fn update(
         &self,
         target: Target<'_>,
-        part: Part,
+        part: WritablePart,
         new: Value,
         call: &RequestContext<'_>,
-    ) -> Result<Written, ApiError> {
+    ) -> Result<WriteResult, ApiError> {
         check_name(&new, target)?;
-        if target.kind.options.allow_create_on_update && part == Part::Object {
-            match self.current(target).await {
+        if target.kind.options.allow_create_on_update && part == WritablePart::Object {
+            match self.get_cached_or_sync(target).await {
                 Err(e) if e.is_not_found() => {
                     self.authorize_creation(target, call).await?;
-                    let mut first = new.clone();
-                    metadata::get_mut(&mut first).remove("resourceVersion");
+                    let mut to_create = new.clone();
+                    metadata::get_mut(&mut to_create).remove("resourceVersion");
                     match self
-                        .create(target.kind, target.namespace, first, call)
+                        .create(target.kind, target.namespace, to_create, call)
                         .await
                     {
                         // Another client has created it meanwhile.
@@ -62,28 +62,31 @@ impl Engine {
                 other => drop(other?),
             }
         }
-        let mut make = |_: &Value| Ok(new.clone());
-        self.modify(target, part, call, UpdateSource::Replace, &mut make)
+        let mut build_new = |_: &Value| Ok(new.clone());
+        self.guaranteed_update(target, part, call, UpdateSource::Replace, &mut build_new)
             .await
     }
 
     /// Computes a new object from the stored one and writes it. Retries both steps if another client writes in between.
-    pub(super) async fn modify(
+    pub(super) async fn guaranteed_update(
         &self,
         target: Target<'_>,
-        part: Part,
+        part: WritablePart,
         call: &RequestContext<'_>,
         source: UpdateSource,
-        make: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
-    ) -> Result<Written, ApiError> {
+        build_new: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
+    ) -> Result<WriteResult, ApiError> {
         let _service_lock = self.lock_services(target.kind).await;
         let mut is_retried = false;
         for _ in 0..CONFLICT_RETRIES_MAX {
             let applied_before = self.store.applied_revision();
-            let entry = self.current(target).await?;
+            let entry = self.get_cached_or_sync(target).await?;
             let old = entry.decode();
-            let plan = match make(&old) {
-                Ok(new) => self.plan(target, part, call, source, &old, new).await,
+            let plan = match build_new(&old) {
+                Ok(new) => {
+                    self.plan_update(target, part, call, source, &old, new)
+                        .await
+                }
                 Err(e) => Err(e),
             };
             let writes = matches!(plan, Ok(UpdatePlan::Put(..) | UpdatePlan::Remove(_)));
@@ -97,7 +100,7 @@ impl Engine {
                 continue;
             }
             let plan = plan?;
-            let written = |object| Written {
+            let written = |object| WriteResult {
                 object,
                 created: false,
             };
@@ -120,7 +123,7 @@ impl Engine {
                         extras,
                         call,
                     );
-                    if let Some(object) = put.await?.done() {
+                    if let Some(object) = put.await?.into_written() {
                         return Ok(written(object));
                     }
                 }
@@ -138,7 +141,7 @@ impl Engine {
                             call,
                         )
                         .await?;
-                    if let Some(object) = put.done() {
+                    if let Some(object) = put.into_written() {
                         return Ok(written(object));
                     }
                 }
@@ -152,7 +155,7 @@ impl Engine {
                     }
                 }
             }
-            self.catch_up().await?;
+            self.wait_for_read_index().await?;
         }
         Err(ApiError::conflict(
             target.kind.resource,
@@ -161,10 +164,10 @@ impl Engine {
         ))
     }
 
-    async fn plan(
+    async fn plan_update(
         &self,
         target: Target<'_>,
-        part: Part,
+        part: WritablePart,
         call: &RequestContext<'_>,
         source: UpdateSource,
         old: &Value,
@@ -172,7 +175,7 @@ impl Engine {
     ) -> Result<UpdatePlan, ApiError> {
         let kind = target.kind;
         let now = object::time_text(self.now());
-        let cx = self.context(target.namespace, part.subresource(), call, &now);
+        let cx = self.strategy_context(target.namespace, part.subresource(), call, &now);
         check_name(&new, target)?;
         create::ensure_request_namespace(&mut new, kind, target.namespace)?;
         if matches!(source, UpdateSource::Replace | UpdateSource::Scale) {
@@ -180,9 +183,12 @@ impl Engine {
         }
         check_revision(&new, old, target)?;
         // As in upstream, these subresources make the client the manager of whatever it has sent.
-        let manages_all = matches!(part, Part::EphemeralContainers | Part::Resize);
-        if !manages_all {
-            part.restrict(kind, &mut new, old);
+        let owns_all_sent_fields = matches!(
+            part,
+            WritablePart::EphemeralContainers | WritablePart::Resize
+        );
+        if !owns_all_sent_fields {
+            part.reset_other_fields(kind, &mut new, old);
         }
         if source != UpdateSource::Apply {
             // Upstream records no time for the manager of a scale.
@@ -190,7 +196,7 @@ impl Engine {
                 UpdateSource::Scale => ("scale", ""),
                 _ => (part.subresource(), now.as_str()),
             };
-            let versions = self.changes_in_versions(kind, old, &new, subresource);
+            let versions = self.field_changes_in_other_versions(kind, old, &new, subresource);
             // If the conversion webhook fails, managers keep their fields in other versions and the write proceeds, as in upstream.
             let versions = versions.await.unwrap_or_default();
             let manager = (call.options.field_manager.as_str(), subresource, time);
@@ -199,8 +205,8 @@ impl Engine {
                 scale::drop_manager_of_zero_replicas(kind, &mut new);
             }
         }
-        if manages_all {
-            part.restrict(kind, &mut new, old);
+        if owns_all_sent_fields {
+            part.reset_other_fields(kind, &mut new, old);
         }
         metadata::keep_system_fields(&mut new, old);
         let mut request = AdmissionRequest {
@@ -208,7 +214,7 @@ impl Engine {
             name: target.name,
             object: Some(new),
             old_object: Some(old),
-            ..call.admission(Operation::Update, kind, target.namespace)
+            ..call.admission_request(Operation::Update, kind, target.namespace)
         };
         let admitted = match source {
             UpdateSource::Scale => self.admit_scale(kind, &mut request, call).await?,
@@ -216,28 +222,30 @@ impl Engine {
         };
         let mut new = request.object.take().unwrap_or_default();
         if admitted.is_mutated_by_admission {
-            part.restrict(kind, &mut new, old);
+            part.reset_other_fields(kind, &mut new, old);
             metadata::keep_system_fields(&mut new, old);
         }
         match part {
-            Part::Object => kind.strategy.prepare_for_update(&cx, &mut new, old),
-            Part::Status | Part::Approval => {
+            WritablePart::Object => kind.strategy.prepare_for_update(&cx, &mut new, old),
+            WritablePart::Status | WritablePart::Approval => {
                 kind.strategy.prepare_for_status_update(&cx, &mut new, old);
             }
-            Part::Finalize | Part::EphemeralContainers | Part::Resize => {}
+            WritablePart::Finalize | WritablePart::EphemeralContainers | WritablePart::Resize => {}
         }
-        if part != Part::Status {
+        if part != WritablePart::Status {
             metadata::update_generation(&mut new, old, kind);
         }
         let mut errors = metadata::validate_update(&new, old, kind);
         errors.extend(run_validation(kind, || match part {
-            Part::Status | Part::Approval => kind.strategy.validate_status_update(&cx, &new, old),
-            Part::Finalize => kind.strategy.validate_finalize(&cx, &new),
+            WritablePart::Status | WritablePart::Approval => {
+                kind.strategy.validate_status_update(&cx, &new, old)
+            }
+            WritablePart::Finalize => kind.strategy.validate_finalize(&cx, &new),
             _ => kind.strategy.validate_update(&cx, &new, old),
         }));
         if !errors.is_empty() {
             return Err(ApiError::invalid(
-                kind.storage.group,
+                kind.storage_resource.group,
                 kind.resource.kind,
                 target.name,
                 &errors,
@@ -253,14 +261,14 @@ impl Engine {
             _ => self.validate(&request, call).await?,
         };
         let new = request.object.take().unwrap_or_default();
-        call.warn_of(kind, part.subresource(), &new, Some(old));
+        call.add_object_warnings(kind, part.subresource(), &new, Some(old));
         if is_ready_for_removal(&new) {
             return Ok(UpdatePlan::Remove(new));
         }
         if new == *old {
             return Ok(UpdatePlan::Unchanged(new));
         }
-        Ok(UpdatePlan::Put(new, admitted.and(validated)))
+        Ok(UpdatePlan::Put(new, admitted.merge(validated)))
     }
 }
 
@@ -273,7 +281,7 @@ pub(super) fn is_ready_for_removal(object: &Value) -> bool {
         && !(object::text(object, &["kind"]) == "Namespace" && has_items(&["spec", "finalizers"]))
 }
 
-pub(super) fn without_revision(v: &Value) -> Value {
+pub(super) fn without_resource_version(v: &Value) -> Value {
     let mut v = v.clone();
     metadata::get_mut(&mut v).remove("resourceVersion");
     v
@@ -305,8 +313,8 @@ pub(super) fn check_name(object: &Value, target: Target<'_>) -> Result<(), ApiEr
 }
 
 fn check_uid(new: &Value, old: &Value, target: Target<'_>) -> Result<(), ApiError> {
-    let (wanted, have) = (object::uid(new), object::uid(old));
-    if wanted.is_empty() || wanted == have {
+    let (sent_uid, stored_uid) = (object::uid(new), object::uid(old));
+    if sent_uid.is_empty() || sent_uid == stored_uid {
         return Ok(());
     }
     let key = format!(
@@ -320,13 +328,13 @@ fn check_uid(new: &Value, old: &Value, target: Target<'_>) -> Result<(), ApiErro
         target.name,
         format!(
             "StorageError: invalid object, Code: 4, Key: {key}, ResourceVersion: {revision}, AdditionalErrorMsg: \
-             Precondition failed: UID in precondition: {wanted}, UID in object meta: {have}"
+             Precondition failed: UID in precondition: {sent_uid}, UID in object meta: {stored_uid}"
         ),
     ))
 }
 
 fn check_revision(new: &Value, old: &Value, target: Target<'_>) -> Result<(), ApiError> {
-    let sent_revision = stated_revision(new)?;
+    let sent_revision = parse_resource_version(new)?;
     if sent_revision == 0 {
         if target.kind.options.allow_unconditional_update {
             return Ok(());
@@ -341,7 +349,7 @@ fn check_revision(new: &Value, old: &Value, target: Target<'_>) -> Result<(), Ap
             &[e],
         ));
     }
-    if sent_revision == stated_revision(old)? {
+    if sent_revision == parse_resource_version(old)? {
         return Ok(());
     }
     Err(ApiError::conflict(

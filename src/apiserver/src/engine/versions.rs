@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use kontiki_api::{ApiError, Resource, object};
 use kontiki_schema::check::drop_empty_lists;
 use kontiki_schema::managed::{VersionChanges, manager_api_versions, merge_configuration};
-use kontiki_schema::{Expected, Schema, Schemas, Strictness};
+use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness};
 use serde_json::Value;
 
 use super::Engine;
@@ -17,7 +17,7 @@ use crate::{managed_fields, schemas};
 
 #[async_trait]
 impl KindVersions for Engine {
-    fn equivalents(&self, resource: &Resource) -> Vec<&'static Resource> {
+    fn equivalent_resources(&self, resource: &Resource) -> Vec<&'static Resource> {
         let Some(kind) = self.kinds.for_resource(resource) else {
             return Vec::new();
         };
@@ -45,7 +45,7 @@ impl KindVersions for Engine {
         }
     }
 
-    async fn convert(
+    async fn convert_by_webhook(
         &self,
         object: &Value,
         resource: &Resource,
@@ -54,7 +54,9 @@ impl KindVersions for Engine {
         let Some(kind) = kind.filter(|k| !has_version(k, object)) else {
             return Ok(None);
         };
-        let converted = self.converter.to_version_of(&kind, object.clone());
+        let converted = self
+            .converter
+            .convert_to_served_version(&kind, object.clone());
         converted.await.map(Some)
     }
 
@@ -68,10 +70,10 @@ impl KindVersions for Engine {
             .kinds
             .for_resource(resource)
             .ok_or("the resource is gone")?;
-        let expected = schemas::expected(kind.resource);
+        let expected = schemas::expected_gvk(kind.resource);
         let mut object = served;
-        match kind.custom() {
-            None => object = check(object, kind.schema(), expected, strictness)?,
+        match kind.custom_resource() {
+            None => object = check_against_schema(object, kind.schema(), expected, strictness)?,
             Some(custom) => {
                 let schema = &custom.version().schema;
                 kontiki_apiextensions::check_patched(&mut object, schema, expected, strictness)
@@ -99,7 +101,7 @@ impl KindVersions for Engine {
         merge_configuration(kind.schema(), object, configuration)
     }
 
-    fn check_body(
+    fn check_subresource_body(
         &self,
         body: Value,
         (group, version, kind): (&str, &str, &str),
@@ -108,12 +110,12 @@ impl KindVersions for Engine {
         let Some(schema) = Schemas::builtin().get(group, version, kind) else {
             return Ok(body);
         };
-        let expected = Expected {
+        let expected = ExpectedKind {
             group,
             version,
             kind,
         };
-        let mut body = check(body, schema, expected, Strictness::Ignore)?;
+        let mut body = check_against_schema(body, schema, expected, Strictness::Ignore)?;
         kontiki_schema::default(schema, &mut body);
         Ok(body)
     }
@@ -125,7 +127,7 @@ impl Engine {
     ///
     /// # Errors
     /// The webhook has failed.
-    pub(super) async fn changes_in_versions(
+    pub(super) async fn field_changes_in_other_versions(
         &self,
         kind: &Kind,
         old: &Value,
@@ -146,10 +148,16 @@ impl Engine {
             let Some(other) = self.kinds.get(group, name, kind.resource.plural) else {
                 continue;
             };
-            let before = self.converter.to_version_of(&other, old.clone()).await?;
-            let after = self.converter.to_version_of(&other, new.clone()).await?;
+            let before = self
+                .converter
+                .convert_to_served_version(&other, old.clone())
+                .await?;
+            let after = self
+                .converter
+                .convert_to_served_version(&other, new.clone())
+                .await?;
             let changes = || managed_fields::changes(&other, &before, &after, subresource);
-            found.push(kontiki_base::compute(changes));
+            found.push(kontiki_base::run_cpu_bound(changes));
         }
         Ok(found)
     }
@@ -158,13 +166,13 @@ impl Engine {
 /// Whether an object has the version of the kind; those of built-in kinds are converted elsewhere.
 fn has_version(kind: &Kind, object: &Value) -> bool {
     let api_version = object::text(object, &["apiVersion"]);
-    kind.custom().is_none() || api_version == kind.resource.api_version()
+    kind.custom_resource().is_none() || api_version == kind.resource.api_version()
 }
 
-fn check(
+fn check_against_schema(
     v: Value,
     schema: &Schema,
-    expected: Expected<'_>,
+    expected: ExpectedKind<'_>,
     strictness: Strictness,
 ) -> Result<Value, String> {
     let decoded = kontiki_schema::decode_value(v, &[], b"", schema, expected, strictness);

@@ -7,11 +7,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use kontiki_api::field::{Error, Path};
-use kontiki_api::{ApiError, Reason, fields, labels};
+use kontiki_api::{ApiError, Reason, field_selector, labels};
 use kontiki_raft::Store;
 
 use super::Engine;
-use super::list::{parse_revision, selectors};
+use super::list::{parse_revision, parse_selectors};
 use crate::cache::{Delivery, Filter, Subscription, WatchStart};
 use crate::kind::Kind;
 use crate::request::Query;
@@ -31,7 +31,7 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WatchOptions {
     pub(crate) labels: labels::Selector,
-    pub(crate) fields: fields::Selector,
+    pub(crate) fields: field_selector::Selector,
     /// `None` starts with the newest state.
     pub(crate) revision: Option<u64>,
     pub(crate) bookmarks: bool,
@@ -64,7 +64,7 @@ impl WatchOptions {
         if !errors.is_empty() {
             return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &errors));
         }
-        let (labels, fields) = selectors(query, kind)?;
+        let (labels, fields) = parse_selectors(query, kind)?;
         let timeout = query
             .get("timeoutSeconds")
             .parse()
@@ -96,7 +96,7 @@ pub(crate) enum WatchItem {
 }
 
 impl WatchItem {
-    fn progress(revision: u64) -> WatchItem {
+    fn bookmark(revision: u64) -> WatchItem {
         WatchItem::Bookmark {
             revision,
             ends_initial_events: false,
@@ -113,11 +113,11 @@ pub(crate) struct Watch {
     conversion: Option<WatchConversion>,
     has_failed: bool,
     /// The revision of the bookmark that follows the initial events, until it is sent.
-    initial_end: Option<u64>,
-    bookmarks: Option<tokio::time::Interval>,
+    initial_events_end_revision: Option<u64>,
+    bookmark_interval: Option<tokio::time::Interval>,
     deadline: std::pin::Pin<Box<tokio::time::Sleep>>,
     /// The revision up to which events have been sent; bookmarks carry it.
-    sent: u64,
+    sent_revision: u64,
 }
 
 impl Engine {
@@ -140,14 +140,14 @@ impl Engine {
             filter = filter.version_independent();
         }
         let current_revision = match options.revision {
-            None => self.catch_up().await?,
+            None => self.wait_for_read_index().await?,
             Some(r) => {
                 self.wait_for_revision(r).await?;
                 self.store.applied_revision().0
             }
         };
         let start = match (options.revision, options.initial_events) {
-            (_, Some(true)) | (None | Some(0), None) => WatchStart::State,
+            (_, Some(true)) | (None | Some(0), None) => WatchStart::InitialState,
             (None | Some(0), Some(false)) => WatchStart::After(current_revision),
             (Some(r), _) => WatchStart::After(r),
         };
@@ -158,15 +158,15 @@ impl Engine {
         ) {
             (Err(e), WatchStart::After(after)) if e.reason() == Reason::Expired => {
                 let replayed =
-                    self.replays
+                    self.watch_replayer
                         .subscribe(&kind.cache, &filter, after, current_revision);
                 replayed.await.ok_or(e)?
             }
             (other, _) => other?,
         };
         let mut backlog = std::mem::take(&mut subscription.backlog);
-        if let (Some(conversion), WatchStart::State) = (&mut conversion, start) {
-            backlog = conversion.convert_state(backlog).await?;
+        if let (Some(conversion), WatchStart::InitialState) = (&mut conversion, start) {
+            backlog = conversion.convert_initial_state(backlog).await?;
         }
         let backlog = backlog.into_iter();
         let timeout = options
@@ -180,9 +180,10 @@ impl Engine {
             interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             interval
         });
-        let initial_end = (options.initial_events == Some(true) && options.bookmarks)
+        let initial_events_end_revision = (options.initial_events == Some(true)
+            && options.bookmarks)
             .then_some(subscription.revision);
-        let sent = subscription.revision;
+        let sent_revision = subscription.revision;
         let deadline = Box::pin(tokio::time::sleep(timeout));
         Ok(Watch {
             store: self.store.clone(),
@@ -190,10 +191,10 @@ impl Engine {
             backlog,
             conversion,
             has_failed: false,
-            initial_end,
-            bookmarks,
+            initial_events_end_revision,
+            bookmark_interval: bookmarks,
             deadline,
-            sent,
+            sent_revision,
         })
     }
 }
@@ -210,13 +211,13 @@ impl Watch {
             // The revision is read before the queue is polled, so that a bookmark never overtakes an event.
             let applied = self.store.applied_revision().0;
             let next = self.poll_next(cx);
-            let converts = self
+            let is_converting = self
                 .conversion
                 .as_ref()
-                .is_some_and(WatchConversion::is_busy);
-            if next.is_pending() && !converts && self.is_up_to_date() {
-                self.sent = self.sent.max(applied);
-                return Poll::Ready(Some(WatchItem::progress(self.sent)));
+                .is_some_and(WatchConversion::is_pending);
+            if next.is_pending() && !is_converting && self.is_queue_drained() {
+                self.sent_revision = self.sent_revision.max(applied);
+                return Poll::Ready(Some(WatchItem::bookmark(self.sent_revision)));
             }
             next
         })
@@ -227,11 +228,11 @@ impl Watch {
     pub(crate) fn poll_next(&mut self, cx: &mut std::task::Context<'_>) -> Poll<Option<WatchItem>> {
         loop {
             let converted = match &mut self.conversion {
-                Some(conversion) if conversion.is_busy() => match conversion.poll(cx) {
+                Some(conversion) if conversion.is_pending() => match conversion.poll(cx) {
                     Poll::Ready(converted) => converted,
                     Poll::Pending => return self.deadline.as_mut().poll(cx).map(|()| None),
                 },
-                _ => match self.poll_stored(cx) {
+                _ => match self.poll_unconverted(cx) {
                     Poll::Ready(Some(WatchItem::Event(stored))) => match &mut self.conversion {
                         Some(conversion) => match conversion.begin(stored) {
                             Some(converted) => Ok(converted),
@@ -255,20 +256,20 @@ impl Watch {
     }
 
     /// Whether every event so far has been taken from the queue. A closed queue has missed events, although it is empty.
-    fn is_up_to_date(&self) -> bool {
+    fn is_queue_drained(&self) -> bool {
         let queue = &self.subscription.queue;
         queue.is_empty() && !queue.is_closed()
     }
 
     /// The next item, with an object as it is stored.
-    fn poll_stored(&mut self, cx: &mut std::task::Context<'_>) -> Poll<Option<WatchItem>> {
+    fn poll_unconverted(&mut self, cx: &mut std::task::Context<'_>) -> Poll<Option<WatchItem>> {
         if self.has_failed {
             return Poll::Ready(None);
         }
         if let Some(d) = self.backlog.next() {
             return Poll::Ready(Some(WatchItem::Event(d)));
         }
-        if let Some(revision) = self.initial_end.take() {
+        if let Some(revision) = self.initial_events_end_revision.take() {
             return Poll::Ready(Some(WatchItem::Bookmark {
                 revision,
                 ends_initial_events: true,
@@ -278,19 +279,19 @@ impl Watch {
         let applied = self.store.applied_revision().0;
         match self.subscription.queue.poll_recv(cx) {
             Poll::Ready(Some(d)) => {
-                self.sent = self.sent.max(d.revision());
+                self.sent_revision = self.sent_revision.max(d.revision());
                 return Poll::Ready(Some(WatchItem::Event(d)));
             }
             Poll::Ready(None) => return Poll::Ready(None),
             // The task has used up its cooperative budget and will be polled again: a bookmark must not overtake events.
-            Poll::Pending if !self.is_up_to_date() => return Poll::Pending,
+            Poll::Pending if !self.is_queue_drained() => return Poll::Pending,
             Poll::Pending => {}
         }
-        if let Some(i) = &mut self.bookmarks
+        if let Some(i) = &mut self.bookmark_interval
             && i.poll_tick(cx).is_ready()
         {
-            self.sent = self.sent.max(applied);
-            return Poll::Ready(Some(WatchItem::progress(self.sent)));
+            self.sent_revision = self.sent_revision.max(applied);
+            return Poll::Ready(Some(WatchItem::bookmark(self.sent_revision)));
         }
         self.deadline.as_mut().poll(cx).map(|()| None)
     }

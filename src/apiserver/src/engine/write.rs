@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
 
 use super::fence::{fence_conflict, fence_unchanged};
-use super::{Engine, OBJECT_BYTES_MAX, RequestContext, unavailable};
+use super::{Engine, OBJECT_BYTES_MAX, RequestContext, store_api_error};
 use crate::keys;
 use crate::kind::Kind;
 use crate::stored;
@@ -24,7 +24,7 @@ use crate::stored;
 const EVENT_TTL: Duration = Duration::from_secs(3600);
 
 /// The resources whose whole collection in a namespace can be a precondition. Each new object changes a marker key ([`keys::creation_marker`]).
-const COUNTED: [(&str, &str); 1] = [("", "limitranges")];
+const RESOURCES_WITH_CREATION_MARKER: [(&str, &str); 1] = [("", "limitranges")];
 
 /// Namespace and name.
 pub(super) type ObjectName<'a> = (&'a str, &'a str);
@@ -40,7 +40,7 @@ pub(super) enum WriteOutcome<T> {
 }
 
 impl<T> WriteOutcome<T> {
-    pub(super) fn done(self) -> Option<T> {
+    pub(super) fn into_written(self) -> Option<T> {
         match self {
             WriteOutcome::Written(t) => Some(t),
             WriteOutcome::Conflict | WriteOutcome::PreconditionFailed => None,
@@ -60,7 +60,7 @@ pub(super) struct ExtraTxnParts {
 }
 
 impl ExtraTxnParts {
-    pub(super) fn and(mut self, other: ExtraTxnParts) -> ExtraTxnParts {
+    pub(super) fn merge(mut self, other: ExtraTxnParts) -> ExtraTxnParts {
         self.preconditions.extend(other.preconditions);
         self.ops.extend(other.ops);
         self.locks.extend(other.locks);
@@ -75,7 +75,7 @@ impl Engine {
         kind: &Kind,
         object_key: ObjectName<'_>,
         value: &Value,
-        before: u64,
+        expected_revision: u64,
         extras: ExtraTxnParts,
         call: &RequestContext<'_>,
     ) -> Result<WriteOutcome<Bytes>, ApiError> {
@@ -85,7 +85,7 @@ impl Engine {
                 kind,
                 object_key,
                 Some((value, bytes.clone())),
-                before,
+                expected_revision,
                 extras,
                 call,
             )
@@ -95,7 +95,7 @@ impl Engine {
                 let entry = kind.cache.get(object_key.0, object_key.1);
                 let entry = entry.filter(|e| e.revision == revision).unwrap_or_else(|| {
                     let object_key = keys::namespaced_name(object_key.0, object_key.1);
-                    let written = kind.cache.entry(&object_key, &bytes, revision);
+                    let written = kind.cache.decode_entry(&object_key, &bytes, revision);
                     Arc::new(written.expect("it was just encoded"))
                 });
                 let entry = self.converter.convert_one(kind, entry).await?;
@@ -112,7 +112,7 @@ impl Engine {
         kind: &Kind,
         object_key: ObjectName<'_>,
         value: &Value,
-        before: u64,
+        expected_revision: u64,
         call: &RequestContext<'_>,
     ) -> Result<Option<u64>, ApiError> {
         let bytes = self.encode(kind, value).await?;
@@ -121,12 +121,12 @@ impl Engine {
                 kind,
                 object_key,
                 Some((value, bytes)),
-                before,
+                expected_revision,
                 ExtraTxnParts::default(),
                 call,
             )
             .await?;
-        Ok(written.done())
+        Ok(written.into_written())
     }
 
     /// The object as it is stored.
@@ -150,13 +150,13 @@ impl Engine {
             return Ok(false);
         };
         let entry = kind.cache.get(object_key.0, object_key.1);
-        let form = form.form_id(kind.storage.version);
+        let form = form.form_id(kind.storage_resource.version);
         let Some(entry) = entry.filter(|e| !e.has_form(form)) else {
             return Ok(false);
         };
         let bytes = self.encode(kind, value).await?;
         let served = stored::ServedJson::new(&bytes, entry.revision);
-        Ok(served.is_ok_and(|served| served.bytes != entry.served.bytes))
+        Ok(served.is_ok_and(|served| served.bytes != entry.served_json.bytes))
     }
 
     /// Deletes an object if its revision is still `expected_revision`, and returns whether it was deleted.
@@ -164,7 +164,7 @@ impl Engine {
         &self,
         kind: &Kind,
         object_key: ObjectName<'_>,
-        before: u64,
+        expected_revision: u64,
         call: &RequestContext<'_>,
     ) -> Result<bool, ApiError> {
         let written = self
@@ -172,12 +172,12 @@ impl Engine {
                 kind,
                 object_key,
                 None,
-                before,
+                expected_revision,
                 ExtraTxnParts::default(),
                 call,
             )
             .await?;
-        Ok(written.done().is_some())
+        Ok(written.into_written().is_some())
     }
 
     async fn write(
@@ -186,7 +186,7 @@ impl Engine {
         object_key: ObjectName<'_>,
         // The object and its encoding; `None` deletes it.
         value: Option<(&Value, Bytes)>,
-        before: u64,
+        expected_revision: u64,
         extras: ExtraTxnParts,
         call: &RequestContext<'_>,
     ) -> Result<WriteOutcome<u64>, ApiError> {
@@ -194,24 +194,29 @@ impl Engine {
         // The index of the failed precondition identifies the cause.
         let mut preconditions = vec![Precondition::ModRevision {
             key: key.clone(),
-            revision: Revision(before),
+            revision: Revision(expected_revision),
         }];
         preconditions.extend(call.fence.map(fence_unchanged));
         let extras_start = preconditions.len();
         preconditions.extend(extras.preconditions);
         if let (Some(form), Some(_)) = (&kind.form, &value) {
-            preconditions.push(form.unchanged()?);
+            preconditions.push(form.unchanged_precondition()?);
         }
         let (ops, _locks) = (extras.ops, extras.locks);
         let mut txn = Txn { preconditions, ops };
         let new = value.as_ref().map(|(v, _)| *v);
         if kind.strategy.has_unique_allocations()
-            && !self.update_claims(kind, object_key, new, before, &mut txn)?
+            && !self.update_claims(kind, object_key, new, expected_revision, &mut txn)?
         {
             return Ok(WriteOutcome::Conflict);
         }
-        txn.ops.extend(additions(kind, object_key, new, before));
-        let operation = match (&value, before) {
+        txn.ops.extend(creation_marker_ops(
+            kind,
+            object_key,
+            new,
+            expected_revision,
+        ));
+        let operation = match (&value, expected_revision) {
             (None, _) => "delete",
             (Some(_), 0) => "create",
             (Some(_), _) => "update",
@@ -226,8 +231,8 @@ impl Engine {
         let started = Instant::now();
         let outcome = self.store.txn(txn).await;
         self.metrics
-            .stored(operation, kind.storage, started.elapsed());
-        match outcome.map_err(|e| unavailable(&e))? {
+            .record_transaction(operation, kind.storage_resource, started.elapsed());
+        match outcome.map_err(|e| store_api_error(&e))? {
             TxnOutcome::Committed { revision } => Ok(WriteOutcome::Written(revision.0)),
             TxnOutcome::PreconditionFailed { index: 0, .. } => Ok(WriteOutcome::Conflict),
             TxnOutcome::PreconditionFailed { index, .. } if index < extras_start => {
@@ -244,7 +249,7 @@ impl Engine {
         kind: &Kind,
         object_key: ObjectName<'_>,
         new: Option<&Value>,
-        before: u64,
+        expected_revision: u64,
         txn: &mut Txn,
     ) -> Result<bool, ApiError> {
         let claims = |v: &Value| {
@@ -254,19 +259,20 @@ impl Engine {
                 .collect::<BTreeSet<_>>()
         };
         let old_claims = match kind.cache.get(object_key.0, object_key.1) {
-            _ if before == 0 => BTreeSet::new(),
-            Some(e) if e.revision == before => claims(&e.decode()),
+            _ if expected_revision == 0 => BTreeSet::new(),
+            Some(e) if e.revision == expected_revision => claims(&e.decode()),
             _ => return Ok(false),
         };
         let new_claims = new.map(claims).unwrap_or_default();
         let shared_prefix = kind.strategy.shares_allocations_with();
-        let shared_prefix = shared_prefix.map(|(group, plural)| keys::resource(group, plural));
+        let shared_prefix =
+            shared_prefix.map(|(group, plural)| keys::resource_prefix(group, plural));
         let prefix = shared_prefix.as_deref().unwrap_or(kind.cache.prefix());
         let claim_key = |claim: &String| keys::claim(prefix, claim);
         let holder = Bytes::from(keys::namespaced_name(object_key.0, object_key.1));
         for key in old_claims.difference(&new_claims).map(claim_key) {
             // A Service and an IPAddress object can have the same address, so the claim may be held by the other one.
-            if self.holder_of(&key)?.as_ref() == Some(&holder) {
+            if self.claim_holder(&key)?.as_ref() == Some(&holder) {
                 txn.ops.push(Op::Delete { key });
             }
         }
@@ -274,8 +280,9 @@ impl Engine {
             let (key, is_new) = (claim_key(claim), !old_claims.contains(claim));
             // A claim that the object already had is restored if it is missing: earlier releases could lose claims. An updated IPAddress
             // object leaves the claim on its address to the Service that holds it.
-            let can_be_held_by_other = !is_new || (before > 0 && shared_prefix.is_some());
-            if can_be_held_by_other && self.holder_of(&key)?.is_some() {
+            let can_be_held_by_other =
+                !is_new || (expected_revision > 0 && shared_prefix.is_some());
+            if can_be_held_by_other && self.claim_holder(&key)?.is_some() {
                 continue;
             }
             let absent = Precondition::Absent { key: key.clone() };
@@ -287,29 +294,32 @@ impl Engine {
     }
 
     /// Returns the `NAMESPACE/NAME` (or `NAME`) of the object that holds a claim. A claim changes only together with that object.
-    fn holder_of(&self, claim: &[u8]) -> Result<Option<Bytes>, ApiError> {
-        let found = self.store.get(claim, None).map_err(|e| unavailable(&e))?;
+    fn claim_holder(&self, claim: &[u8]) -> Result<Option<Bytes>, ApiError> {
+        let found = self
+            .store
+            .get(claim, None)
+            .map_err(|e| store_api_error(&e))?;
         Ok(found.map(|found| found.value))
     }
 }
 
 /// The operations on the marker keys for new objects in a namespace. The keys are deleted with the namespace.
-fn additions(
+fn creation_marker_ops(
     kind: &Kind,
     (namespace, name): ObjectName<'_>,
     new: Option<&Value>,
-    before: u64,
+    expected_revision: u64,
 ) -> Vec<Op> {
-    let resource = (kind.storage.group, kind.storage.plural);
-    if before == 0 && COUNTED.contains(&resource) {
+    let resource = (kind.storage_resource.group, kind.storage_resource.plural);
+    if expected_revision == 0 && RESOURCES_WITH_CREATION_MARKER.contains(&resource) {
         let key = keys::creation_marker(resource, namespace);
         let (value, ttl) = (Bytes::new(), None);
         return vec![Op::Put { key, value, ttl }];
     }
     if new.is_none() && resource == ("", "namespaces") {
-        let keys = COUNTED
+        let keys = RESOURCES_WITH_CREATION_MARKER
             .iter()
-            .map(|counted| keys::creation_marker(*counted, name));
+            .map(|marked_resource| keys::creation_marker(*marked_resource, name));
         return keys.map(|key| Op::Delete { key }).collect();
     }
     Vec::new()

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_api::object::{name, time_text, uid};
 use kontiki_api::{ObjectMeta, Resource, catalogue};
-use kontiki_base::{Clock, SystemClock, Tasks, chain};
+use kontiki_base::{Clock, SystemClock, Tasks, error_chain};
 use kontiki_flowcontrol::defaults::{FLOW_SCHEMAS, GROUP, PRIORITY_LEVELS};
 use kontiki_flowcontrol::maintenance::{self, Change};
 use kontiki_flowcontrol::{FlowSchema, PriorityLevel};
@@ -24,9 +24,9 @@ use super::FlowControl;
 use crate::health::Health;
 
 /// The field manager of the default objects.
-const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
+const DEFAULTS_FIELD_MANAGER: &str = "api-priority-and-fairness-config-producer-v1";
 /// The field manager of conditions.
-const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
+const CONDITIONS_FIELD_MANAGER: &str = "api-priority-and-fairness-config-consumer-v1";
 /// How often the metrics of borrowed seats are updated and the seats of stalled clients reclaimed; it is upstream's adjustment period.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 /// How often a starting server's readiness is polled.
@@ -89,19 +89,19 @@ pub(crate) fn start(
     };
     let (control, health, token) = (control.clone(), health.clone(), tasks.token().clone());
     tasks.spawn("flow control", async move {
-        let follow = async {
+        let sync_loop = async {
             configuration.schemas.wait_for_sync().await;
             configuration.levels.wait_for_sync().await;
             let mut has_changed = true;
             loop {
                 let next_round = Instant::now() + ROUND_INTERVAL_MIN;
                 if has_changed {
-                    configuration.follow(&control);
+                    configuration.apply_to_flow_control(&control);
                 }
                 // Before the server is ready, bootstrap is still creating the default objects.
                 let is_ready = health.is_ready();
-                if is_ready && leadership.borrow().leads {
-                    configuration.maintain().await;
+                if is_ready && leadership.borrow().is_leader {
+                    configuration.write_defaults_and_conditions().await;
                 }
                 let interval = if is_ready {
                     MAINTENANCE_INTERVAL
@@ -112,20 +112,20 @@ pub(crate) fn start(
                     .await
                     .is_ok();
                 if is_ready && !has_changed {
-                    control.maintain();
+                    control.reclaim_seats_and_update_metrics();
                 }
                 tokio::time::sleep_until(next_round).await;
             }
         };
         tokio::select! {
             () = token.cancelled() => {}
-            () = follow => {}
+            () = sync_loop => {}
         }
     });
 }
 
 impl Configuration {
-    fn follow(&self, control: &FlowControl) {
+    fn apply_to_flow_control(&self, control: &FlowControl) {
         let (schemas, levels) = (self.schemas.list(), self.levels.list());
         let schemas = schemas.iter().map(|s| FlowSchema::new(&s.object));
         let levels = levels.iter().map(|l| PriorityLevel::new(&l.object));
@@ -133,7 +133,7 @@ impl Configuration {
     }
 
     /// Writes missing default objects and conditions. Failed writes are retried in the next reconciliation.
-    async fn maintain(&self) {
+    async fn write_defaults_and_conditions(&self) {
         let (schemas, levels) = (self.schemas.list(), self.levels.list());
         let schemas: Vec<&Value> = schemas.iter().map(|s| &s.object).collect();
         let levels: Vec<&Value> = levels.iter().map(|l| &l.object).collect();
@@ -145,7 +145,7 @@ impl Configuration {
                 Err(e) if e.is_conflict() || e.is_not_found() || e.is_already_exists() => {}
                 Err(e) => {
                     tracing::warn!(
-                        error = chain(&e),
+                        error = error_chain(&e),
                         "the objects of flow control cannot be written"
                     );
                     return;
@@ -155,7 +155,7 @@ impl Configuration {
     }
 
     async fn write(&self, change: Change) -> Result<(), CallError> {
-        let client = Client::new(self.api.clone(), PRODUCER);
+        let client = Client::new(self.api.clone(), DEFAULTS_FIELD_MANAGER);
         match change {
             Change::Create(plural, object) => {
                 let created = client.create(resource(plural), "", &object).await?;
@@ -181,7 +181,7 @@ impl Configuration {
                     namespace: String::new(),
                     name: name(&status).to_owned(),
                     subresource: "status",
-                    query: vec![("fieldManager", CONSUMER.to_owned()), force],
+                    query: vec![("fieldManager", CONDITIONS_FIELD_MANAGER.to_owned()), force],
                     body: Bytes::from(status.to_string()),
                 };
                 let applied = self.api.call(request).await?;

@@ -130,11 +130,11 @@ impl FlowControl {
                     queue,
                     position,
                     request.distinguisher.to_string(),
-                    time(scheduled.arrived),
+                    time(scheduled.arrived_at),
                     scheduled.seats.to_string(),
                     "0".to_owned(),
                     "0s".to_owned(),
-                    scheduled.started.map_or_else(|| NEVER.to_owned(), time),
+                    scheduled.started_at.map_or_else(|| NEVER.to_owned(), time),
                 ];
                 if with_details {
                     let path = ResourcePath::parse(&request.path).ok().flatten();

@@ -1,7 +1,7 @@
 //! Estimates the cost of a request in flow control seats (units of concurrency). Lists and the initial events of watches cost more with the
 //! size of their objects in the watch cache.
 
-use kontiki_api::fields;
+use kontiki_api::field_selector;
 
 use crate::kind::Kind;
 use crate::request::{Query, ResourcePath};
@@ -20,23 +20,25 @@ pub(crate) fn estimated_seats(kind: &Kind, path: &ResourcePath, query: &Query, v
         }
         _ => false,
     };
-    if !sends_objects || !path.name.is_empty() || selects_few(query.get("fieldSelector")) {
+    if !sends_objects || !path.name.is_empty() || is_indexed_selector(query.get("fieldSelector")) {
         return 1;
     }
     let limit = query.get("limit").parse().unwrap_or(0);
     let limit = if limit == 0 { usize::MAX } else { limit };
     let bytes_max = BYTES_PER_SEAT * LIST_SEATS_MAX;
-    let bytes = kind.cache.size(&path.namespace, limit, bytes_max);
+    let bytes = kind.cache.object_bytes(&path.namespace, limit, bytes_max);
     let seats = bytes.div_ceil(BYTES_PER_SEAT).clamp(1, LIST_SEATS_MAX);
     u32::try_from(seats).expect("the seat count is capped")
 }
 
 /// Whether the selector names an object, or the node of pods: there are indexes for both.
-fn selects_few(field_selector: &str) -> bool {
+fn is_indexed_selector(field_selector: &str) -> bool {
     if field_selector.is_empty() {
         return false;
     }
-    let selector = fields::Selector::parse(field_selector);
-    let has_exact = |s: &fields::Selector, field| s.exact(field).is_some_and(|v| !v.is_empty());
+    let selector = field_selector::Selector::parse(field_selector);
+    let has_exact = |s: &field_selector::Selector, field| {
+        s.required_value(field).is_some_and(|v| !v.is_empty())
+    };
     selector.is_ok_and(|s| has_exact(&s, "metadata.name") || has_exact(&s, "spec.nodeName"))
 }

@@ -80,7 +80,7 @@ pub(super) struct FlowSeries {
 
 fn flow_labels(schema: &FlowSchema) -> FlowLabels {
     FlowLabels {
-        priority_level: schema.level.to_string(),
+        priority_level: schema.level_name.to_string(),
         flow_schema: schema.name.to_string(),
     }
 }
@@ -93,7 +93,7 @@ fn level_labels(level: &str) -> LevelLabels {
 
 fn wait_labels(schema: &FlowSchema, execute: &'static str) -> WaitLabels {
     WaitLabels {
-        priority_level: schema.level.to_string(),
+        priority_level: schema.level_name.to_string(),
         flow_schema: schema.name.to_string(),
         execute,
     }
@@ -101,7 +101,7 @@ fn wait_labels(schema: &FlowSchema, execute: &'static str) -> WaitLabels {
 
 fn rejected_labels(schema: &FlowSchema, reason: RejectionReason) -> RejectedLabels {
     RejectedLabels {
-        priority_level: schema.level.to_string(),
+        priority_level: schema.level_name.to_string(),
         flow_schema: schema.name.to_string(),
         reason: reason.as_str(),
     }
@@ -179,7 +179,7 @@ impl FlowControlMetrics {
     }
 
     /// Removes the series of a deleted FlowSchema.
-    pub(super) fn remove(&self, schema: &FlowSchema) {
+    pub(super) fn remove_series(&self, schema: &FlowSchema) {
         let labels = flow_labels(schema);
         self.dispatched.remove(&labels);
         self.execution_time.remove(&labels);
@@ -199,7 +199,7 @@ impl FlowControlMetrics {
         }
     }
 
-    pub(super) fn reject(&self, schema: &FlowSchema, reason: RejectionReason) {
+    pub(super) fn record_rejection(&self, schema: &FlowSchema, reason: RejectionReason) {
         let labels = rejected_labels(schema, reason);
         self.rejected.get_or_create(&labels).inc();
     }
@@ -217,8 +217,8 @@ impl FlowControlMetrics {
             .map(|l| l.config().name.clone())
             .collect();
         let before = std::mem::replace(&mut *self.levels.lock(), current);
-        for gone in before.difference(&self.levels.lock()) {
-            let labels = level_labels(gone);
+        for removed in before.difference(&self.levels.lock()) {
+            let labels = level_labels(removed);
             for gauges in [
                 &self.nominal_limit,
                 &self.lower_limit,
@@ -237,28 +237,28 @@ impl FlowControlMetrics {
             };
             set(&self.nominal_limit, limits.nominal);
             set(&self.lower_limit, limits.nominal - limits.lendable);
-            set(&self.upper_limit, limits.upper);
+            set(&self.upper_limit, limits.upper_limit);
             set(&self.current_limit, scheduler.current_limit(level));
         }
     }
 }
 
 /// Counts a request and its seats in two gauges while it exists.
-struct Counted {
+struct SeatGaugeGuard {
     requests: Gauge,
     seats: Gauge,
-    number: i64,
+    seat_count: i64,
     since: Instant,
 }
 
-impl Counted {
-    fn new(requests: &Gauge, seats: &Gauge, number: u32) -> Counted {
+impl SeatGaugeGuard {
+    fn new(requests: &Gauge, seats: &Gauge, seat_count: u32) -> SeatGaugeGuard {
         requests.inc();
-        seats.inc_by(number.into());
-        Counted {
+        seats.inc_by(seat_count.into());
+        SeatGaugeGuard {
             requests: requests.clone(),
             seats: seats.clone(),
-            number: number.into(),
+            seat_count: seat_count.into(),
             since: Instant::now(),
         }
     }
@@ -268,16 +268,16 @@ impl Counted {
     }
 }
 
-impl Drop for Counted {
+impl Drop for SeatGaugeGuard {
     fn drop(&mut self) {
         self.requests.dec();
-        self.seats.dec_by(self.number);
+        self.seats.dec_by(self.seat_count);
     }
 }
 
 /// A request in a queue.
 pub(super) struct Waiting<'a> {
-    counted: Counted,
+    gauges: SeatGaugeGuard,
     series: &'a FlowSeries,
     has_started: bool,
 }
@@ -292,35 +292,35 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         let [executed, refused] = &self.series.wait_time;
         let wait_time = if self.has_started { executed } else { refused };
-        wait_time.observe(self.counted.elapsed().as_secs_f64());
+        wait_time.observe(self.gauges.elapsed().as_secs_f64());
     }
 }
 
 /// A request that holds seats.
 pub(super) struct Executing {
-    counted: Counted,
+    gauges: SeatGaugeGuard,
     time: Histogram,
 }
 
 impl Drop for Executing {
     fn drop(&mut self) {
-        self.time.observe(self.counted.elapsed().as_secs_f64());
+        self.time.observe(self.gauges.elapsed().as_secs_f64());
     }
 }
 
 impl FlowSeries {
-    pub(super) fn wait(&self, seats: u32) -> Waiting<'_> {
+    pub(super) fn track_waiting(&self, seats: u32) -> Waiting<'_> {
         Waiting {
-            counted: Counted::new(&self.waiting, &self.waiting_seats, seats),
+            gauges: SeatGaugeGuard::new(&self.waiting, &self.waiting_seats, seats),
             series: self,
             has_started: false,
         }
     }
 
-    pub(super) fn execute(&self, seats: u32) -> Executing {
+    pub(super) fn track_executing(&self, seats: u32) -> Executing {
         self.dispatched.inc();
         Executing {
-            counted: Counted::new(&self.executing, &self.executing_seats, seats),
+            gauges: SeatGaugeGuard::new(&self.executing, &self.executing_seats, seats),
             time: self.execution_time.clone(),
         }
     }

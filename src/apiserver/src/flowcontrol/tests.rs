@@ -8,7 +8,7 @@ use serde_json::json;
 use super::*;
 
 /// Flow control in which ordinary users share one seat (unit of concurrency), and queue for it.
-fn control(metrics: &Metrics) -> Arc<FlowControl> {
+fn single_seat_flow_control(metrics: &Metrics) -> Arc<FlowControl> {
     let control = FlowControl::new(metrics);
     let queuing = json!({"queues": 8, "handSize": 2, "queueLengthLimit": 10});
     let level = json!({"metadata": {"name": "one", "uid": "l"}, "spec": {"type": "Limited", "limited": {
@@ -28,7 +28,7 @@ fn control(metrics: &Metrics) -> Arc<FlowControl> {
     control
 }
 
-fn request(control: &Arc<FlowControl>, user: &str) -> RequestAdmission {
+fn classified_request(control: &Arc<FlowControl>, user: &str) -> FlowControlRequest {
     let user = UserInfo {
         name: user.into(),
         ..UserInfo::default()
@@ -38,17 +38,17 @@ fn request(control: &Arc<FlowControl>, user: &str) -> RequestAdmission {
         verb: "get",
         target: RequestTarget::Path("/version"),
     };
-    control.admission(&attributes, "/version", 1)
+    control.classify(&attributes, "/version", 1)
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_request_starts_when_another_one_has_ended() {
     let metrics = Metrics::default();
-    let control = control(&metrics);
-    let first = request(&control, "a");
-    first.start().await.expect("the seat is free");
-    let second = request(&control, "b");
-    let mut waiting = Box::pin(second.start());
+    let control = single_seat_flow_control(&metrics);
+    let first = classified_request(&control, "a");
+    first.wait_for_seats().await.expect("the seat is free");
+    let second = classified_request(&control, "b");
+    let mut waiting = Box::pin(second.wait_for_seats());
     assert!(futures::poll!(&mut waiting).is_pending());
     let queues = control.dump(
         "dump_queues",
@@ -61,7 +61,7 @@ async fn a_request_starts_when_another_one_has_ended() {
         2,
         "{queues}"
     );
-    let response = first.finish(respond::text(StatusCode::OK, "done"));
+    let response = first.finish_response(respond::text(StatusCode::OK, "done"));
     assert_eq!(response.headers()[FLOW_SCHEMA_UID], "s");
     assert_eq!(response.headers()[PRIORITY_LEVEL_UID], "l");
     waiting.await.expect("it has the seat now");
@@ -78,30 +78,33 @@ async fn a_request_starts_when_another_one_has_ended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_that_waits_too_long_is_refused_as_upstream_does_it() {
-    let control = control(&Metrics::default());
-    let first = request(&control, "a");
-    first.start().await.expect("the seat is free");
-    let second = request(&control, "b");
-    second.start().await.expect_err("the seat stays in use");
-    let response = second.finish(respond::text(StatusCode::OK, ""));
+async fn a_request_that_waits_too_long_gets_429_with_retry_after() {
+    let control = single_seat_flow_control(&Metrics::default());
+    let first = classified_request(&control, "a");
+    first.wait_for_seats().await.expect("the seat is free");
+    let second = classified_request(&control, "b");
+    second
+        .wait_for_seats()
+        .await
+        .expect_err("the seat stays in use");
+    let response = second.finish_response(respond::text(StatusCode::OK, ""));
     assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
     assert_eq!(response.headers()[RETRY_AFTER], "1");
     assert_eq!(response.headers()[FLOW_SCHEMA_UID], "s");
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_that_leave_free_their_place() {
-    let control = control(&Metrics::default());
-    let first = request(&control, "a");
-    first.start().await.expect("the seat is free");
-    let left = request(&control, "b");
-    let mut waiting = Box::pin(left.start());
+async fn a_cancelled_request_is_removed_from_its_queue() {
+    let control = single_seat_flow_control(&Metrics::default());
+    let first = classified_request(&control, "a");
+    first.wait_for_seats().await.expect("the seat is free");
+    let cancelled = classified_request(&control, "b");
+    let mut waiting = Box::pin(cancelled.wait_for_seats());
     assert!(futures::poll!(&mut waiting).is_pending());
     drop(waiting);
     drop(first);
-    request(&control, "c")
-        .start()
+    classified_request(&control, "c")
+        .wait_for_seats()
         .await
         .expect("the seat is free");
     let scheduler = control.scheduler.lock();

@@ -24,12 +24,12 @@ const EVENT_BYTES_MAX: usize = 4 << 20;
 fn unavailable(reason: String, method: &Method) -> CallError {
     CallError::Unavailable {
         reason,
-        maybe_done: method != Method::GET,
+        maybe_executed: method != Method::GET,
     }
 }
 
 /// The error for an unsuccessful response.
-fn refused(status: StatusCode, body: &[u8]) -> CallError {
+fn error_from_response(status: StatusCode, body: &[u8]) -> CallError {
     let api_status: Option<Value> = serde_json::from_slice(body).ok();
     match api_status.as_ref().and_then(Status::from_value) {
         Some(api_status) => CallError::Refused(ApiError(Box::new(api_status))),
@@ -43,7 +43,7 @@ fn refused(status: StatusCode, body: &[u8]) -> CallError {
 
 impl InProcessApi {
     /// The APIService of the extension server that serves a resource.
-    pub(super) fn extension(&self, resource: &Resource) -> Option<Arc<ApiService>> {
+    pub(super) fn extension_service(&self, resource: &Resource) -> Option<Arc<ApiService>> {
         let services = self.dispatcher.engine.kinds().api_services();
         services.extension(resource.group, resource.version)
     }
@@ -58,9 +58,14 @@ impl InProcessApi {
             let reason = format!("the APIService {} is not available", service.name);
             return Err(unavailable(reason, &Method::GET));
         }
-        match self.dispatcher.aggregator.call(service, call).await {
+        match self
+            .dispatcher
+            .aggregator
+            .send_buffered(service, call)
+            .await
+        {
             Ok((status, body)) if status.is_success() => Ok(body),
-            Ok((status, body)) => Err(refused(status, &body)),
+            Ok((status, body)) => Err(error_from_response(status, &body)),
             Err(reason) => Err(unavailable(reason, &method)),
         }
     }
@@ -111,14 +116,18 @@ impl InProcessApi {
         path: &str,
     ) -> Result<WatchStream, CallError> {
         let call = ExtensionRequest::get(&self.user, path);
-        let answer = self.dispatcher.aggregator.open(service, call).await;
-        let answer = answer.map_err(|reason| unavailable(reason, &Method::GET))?;
-        if !answer.status().is_success() {
-            return Err(refused(answer.status(), b""));
+        let response = self
+            .dispatcher
+            .aggregator
+            .send_streaming(service, call)
+            .await;
+        let response = response.map_err(|reason| unavailable(reason, &Method::GET))?;
+        if !response.status().is_success() {
+            return Err(error_from_response(response.status(), b""));
         }
         let events = Events {
-            body: answer.into_body(),
-            read: BytesMut::new(),
+            body: response.into_body(),
+            buffer: BytesMut::new(),
         };
         let events = futures::stream::unfold(events, |mut events| async move {
             events.next().await.map(|event| (event, events))
@@ -130,7 +139,7 @@ impl InProcessApi {
 /// The events of a watch response, one per line.
 struct Events {
     body: Incoming,
-    read: BytesMut,
+    buffer: BytesMut,
 }
 
 impl Events {
@@ -138,22 +147,22 @@ impl Events {
     async fn next(&mut self) -> Option<WatchEvent> {
         let mut searched = 0;
         loop {
-            if let Some(end) = self.read[searched..].iter().position(|b| *b == b'\n') {
-                let line = self.read.split_to(searched + end + 1);
-                return event(&line);
+            if let Some(end) = self.buffer[searched..].iter().position(|b| *b == b'\n') {
+                let line = self.buffer.split_to(searched + end + 1);
+                return parse_event(&line);
             }
-            searched = self.read.len();
+            searched = self.buffer.len();
             if searched > EVENT_BYTES_MAX {
                 return None;
             }
             if let Ok(data) = self.body.frame().await?.ok()?.into_data() {
-                self.read.extend_from_slice(&data);
+                self.buffer.extend_from_slice(&data);
             }
         }
     }
 }
 
-fn event(line: &[u8]) -> Option<WatchEvent> {
+fn parse_event(line: &[u8]) -> Option<WatchEvent> {
     let event: Value = serde_json::from_slice(line).ok()?;
     let object = event.get("object")?;
     let bytes = || Bytes::from(object.to_string());
@@ -174,8 +183,8 @@ mod tests {
 
     #[test]
     fn an_error_ends_a_watch() {
-        let added = event(br#"{"type":"ADDED","object":{"metadata":{"name":"a"}}}"#);
+        let added = parse_event(br#"{"type":"ADDED","object":{"metadata":{"name":"a"}}}"#);
         assert!(matches!(added, Some(WatchEvent::Added(_))));
-        assert!(event(br#"{"type":"ERROR","object":{"kind":"Status"}}"#).is_none());
+        assert!(parse_event(br#"{"type":"ERROR","object":{"kind":"Status"}}"#).is_none());
     }
 }

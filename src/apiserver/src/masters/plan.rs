@@ -12,9 +12,9 @@ pub const MASTER_UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub(super) struct RegisteredMaster {
     /// The Lease's name.
-    pub(super) lease: String,
+    pub(super) lease_name: String,
     /// Its member id; `None` in a cluster with one master.
-    pub(super) member: Option<u64>,
+    pub(super) member_id: Option<u64>,
     /// The address of its API server.
     pub(super) address: SocketAddr,
 }
@@ -23,9 +23,9 @@ pub(super) struct RegisteredMaster {
 #[derive(Clone, Debug)]
 pub(super) struct LeaderView {
     /// For each member, the time since its last response; `None` while this is unknown.
-    pub(super) contacts: Option<BTreeMap<u64, Option<Duration>>>,
+    pub(super) last_contacts: Option<BTreeMap<u64, Option<Duration>>>,
     /// The time since this master became the leader.
-    pub(super) leading_for: Duration,
+    pub(super) time_as_leader: Duration,
 }
 
 /// The addresses to publish and the Leases to delete.
@@ -41,20 +41,21 @@ pub(super) struct MastersPlan {
 pub(super) fn plan_masters(
     registered: &[RegisteredMaster],
     view: &LeaderView,
-    listed: &BTreeSet<SocketAddr>,
+    published: &BTreeSet<SocketAddr>,
 ) -> MastersPlan {
     let mut plan = MastersPlan::default();
     for master in registered {
-        let is_reachable = match (&view.contacts, master.member) {
+        let is_reachable = match (&view.last_contacts, master.member_id) {
             (Some(contacts), Some(id)) => match contacts.get(&id) {
                 None => {
-                    plan.stale_leases.insert(master.lease.clone());
+                    plan.stale_leases.insert(master.lease_name.clone());
                     false
                 }
                 Some(Some(ago)) => *ago < MASTER_UNREACHABLE_AFTER,
                 // A new leader keeps the published masters until they have had time to respond.
                 Some(None) => {
-                    view.leading_for < MASTER_UNREACHABLE_AFTER && listed.contains(&master.address)
+                    view.time_as_leader < MASTER_UNREACHABLE_AFTER
+                        && published.contains(&master.address)
                 }
             },
             // Without contact information no master is removed.
@@ -65,7 +66,7 @@ pub(super) fn plan_masters(
         }
     }
     if plan.reachable.is_empty() {
-        plan.reachable.clone_from(listed);
+        plan.reachable.clone_from(published);
     }
     plan
 }
@@ -80,40 +81,40 @@ mod tests {
 
     fn masters(ids: &[u8]) -> Vec<RegisteredMaster> {
         let master = |n: &u8| RegisteredMaster {
-            lease: format!("apiserver-{n}"),
-            member: Some(u64::from(*n)),
+            lease_name: format!("apiserver-{n}"),
+            member_id: Some(u64::from(*n)),
             address: address(*n),
         };
         ids.iter().map(master).collect()
     }
 
-    fn set(ids: &[u8]) -> BTreeSet<SocketAddr> {
+    fn addresses(ids: &[u8]) -> BTreeSet<SocketAddr> {
         ids.iter().map(|n| address(*n)).collect()
     }
 
-    fn view(contacts: &[(u64, Option<u64>)], leading_s: u64) -> LeaderView {
+    fn leader_view(contacts: &[(u64, Option<u64>)], leading_s: u64) -> LeaderView {
         let contact = |(id, ago): &(u64, Option<u64>)| (*id, ago.map(Duration::from_millis));
         LeaderView {
-            contacts: Some(contacts.iter().map(contact).collect()),
-            leading_for: Duration::from_secs(leading_s),
+            last_contacts: Some(contacts.iter().map(contact).collect()),
+            time_as_leader: Duration::from_secs(leading_s),
         }
     }
 
     #[test]
-    fn silent_masters_are_removed_and_paused_ones_stay() {
+    fn a_master_is_removed_after_five_seconds_without_contact() {
         let all = masters(&[1, 2, 3]);
-        let last_contact = |ms| view(&[(1, Some(0)), (2, Some(100)), (3, Some(ms))], 60);
+        let last_contact = |ms| leader_view(&[(1, Some(0)), (2, Some(100)), (3, Some(ms))], 60);
         assert_eq!(
-            plan_masters(&all, &last_contact(4_900), &set(&[1, 2, 3])).reachable,
-            set(&[1, 2, 3])
+            plan_masters(&all, &last_contact(4_900), &addresses(&[1, 2, 3])).reachable,
+            addresses(&[1, 2, 3])
         );
         assert_eq!(
-            plan_masters(&all, &last_contact(5_100), &set(&[1, 2, 3])).reachable,
-            set(&[1, 2])
+            plan_masters(&all, &last_contact(5_100), &addresses(&[1, 2, 3])).reachable,
+            addresses(&[1, 2])
         );
         assert_eq!(
-            plan_masters(&all, &last_contact(10), &set(&[1, 2])).reachable,
-            set(&[1, 2, 3]),
+            plan_masters(&all, &last_contact(10), &addresses(&[1, 2])).reachable,
+            addresses(&[1, 2, 3]),
             "a master that responds again is published again"
         );
     }
@@ -121,31 +122,35 @@ mod tests {
     #[test]
     fn a_new_leader_keeps_the_published_masters_until_they_could_answer() {
         let all = masters(&[1, 2, 3]);
-        let unheard = |s| view(&[(1, Some(0)), (2, None), (3, None)], s);
+        let without_contact = |s| leader_view(&[(1, Some(0)), (2, None), (3, None)], s);
         assert_eq!(
-            plan_masters(&all, &unheard(1), &set(&[1, 2])).reachable,
-            set(&[1, 2])
+            plan_masters(&all, &without_contact(1), &addresses(&[1, 2])).reachable,
+            addresses(&[1, 2])
         );
         assert_eq!(
-            plan_masters(&all, &unheard(6), &set(&[1, 2])).reachable,
-            set(&[1])
+            plan_masters(&all, &without_contact(6), &addresses(&[1, 2])).reachable,
+            addresses(&[1])
         );
     }
 
     #[test]
     fn leases_of_removed_members_are_deleted_and_the_endpoints_are_never_empty() {
-        let plan = plan_masters(&masters(&[1, 9]), &view(&[(1, Some(0))], 60), &set(&[1, 9]));
-        assert_eq!(plan.reachable, set(&[1]));
+        let plan = plan_masters(
+            &masters(&[1, 9]),
+            &leader_view(&[(1, Some(0))], 60),
+            &addresses(&[1, 9]),
+        );
+        assert_eq!(plan.reachable, addresses(&[1]));
         assert_eq!(plan.stale_leases, ["apiserver-9".to_owned()].into());
-        let none = plan_masters(&[], &view(&[(1, Some(0))], 60), &set(&[1]));
-        assert_eq!(none.reachable, set(&[1]));
+        let none = plan_masters(&[], &leader_view(&[(1, Some(0))], 60), &addresses(&[1]));
+        assert_eq!(none.reachable, addresses(&[1]));
         let unknown = LeaderView {
-            contacts: None,
-            leading_for: Duration::ZERO,
+            last_contacts: None,
+            time_as_leader: Duration::ZERO,
         };
         assert_eq!(
-            plan_masters(&masters(&[1, 2]), &unknown, &set(&[])).reachable,
-            set(&[1, 2])
+            plan_masters(&masters(&[1, 2]), &unknown, &addresses(&[])).reachable,
+            addresses(&[1, 2])
         );
     }
 }

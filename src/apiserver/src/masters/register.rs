@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
-use kontiki_base::{Backoff, Clock, Tasks, chain};
+use kontiki_base::{Backoff, Clock, Tasks, error_chain};
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
-use super::{ADDRESS, IDENTITY, LEASES, MANAGER, MEMBER};
+use super::{ADDRESS_ANNOTATION, IDENTITY_LABEL, LEASE_NAMESPACE, MANAGER, MEMBER_ID_ANNOTATION};
 
 /// The `leaseDurationSeconds` of upstream's identity Leases. It has no effect here.
 const DURATION_SECONDS: u64 = 3600;
@@ -22,7 +22,7 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// How long deleting the Lease may delay the shutdown.
-const WITHDRAW_TIME_MAX: Duration = Duration::from_millis(500);
+const DEREGISTER_TIME_MAX: Duration = Duration::from_millis(500);
 /// The bytes of the hostname's hash in the name of the Lease.
 const HASH_BYTES: usize = 16;
 
@@ -32,7 +32,7 @@ pub struct Master {
     /// Its node's name.
     pub name: String,
     /// Its member id in the store; `None` in a cluster with one master.
-    pub member: Option<u64>,
+    pub member_id: Option<u64>,
     /// The address for clients in the cluster.
     pub address: SocketAddr,
 }
@@ -40,9 +40,9 @@ pub struct Master {
 /// Renews the Lease of a master until it is deregistered.
 pub struct Registration {
     client: Client,
-    lease: String,
+    lease_name: String,
     /// The uid of the Lease, once it is written.
-    written: Arc<Mutex<Option<String>>>,
+    lease_uid: Arc<Mutex<Option<String>>>,
     /// The task that renews the Lease.
     renewal: Tasks,
 }
@@ -50,7 +50,7 @@ pub struct Registration {
 impl std::fmt::Debug for Registration {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Registration")
-            .field("lease", &self.lease)
+            .field("lease", &self.lease_name)
             .finish_non_exhaustive()
     }
 }
@@ -64,7 +64,7 @@ impl Registration {
         tasks: &Tasks,
     ) -> Registration {
         let client = Client::new(api.clone(), MANAGER);
-        let (lease, renewal) = (name_of(&master.name), tasks.child());
+        let (lease, renewal) = (lease_name_for_host(&master.name), tasks.child());
         let written: Arc<Mutex<Option<String>>> = Arc::default();
         let holder = format!("{lease}_{}", Uuid::new_v4());
         let (task_client, written_uid, master) = (client.clone(), written.clone(), master.clone());
@@ -76,16 +76,16 @@ impl Registration {
                 let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
                 loop {
                     let now = object::micro_time_text(clock.now());
-                    let lease = lease_of(&name, &holder, &master, &now);
+                    let lease = build_lease(&name, &holder, &master, &now);
                     let pause = match write(&task_client, &name, &lease).await {
-                        Ok(answer) => {
-                            *written_uid.lock() = Some(object::uid(&answer).to_owned());
+                        Ok(response) => {
+                            *written_uid.lock() = Some(object::uid(&response).to_owned());
                             backoff.reset();
                             RENEW_INTERVAL
                         }
                         Err(e) => {
                             tracing::debug!(
-                                error = chain(&e),
+                                error = error_chain(&e),
                                 "the identity Lease is not written yet"
                             );
                             backoff.next_delay()
@@ -101,26 +101,29 @@ impl Registration {
         });
         Registration {
             client,
-            lease,
-            written,
+            lease_name: lease,
+            lease_uid: written,
             renewal,
         }
     }
 
     /// Stops the renewal and deletes the Lease, before this master stops.
-    pub async fn withdraw(&self) {
+    pub async fn deregister(&self) {
         self.renewal.token().cancel();
-        let Some(uid) = self.written.lock().take() else {
+        let Some(uid) = self.lease_uid.lock().take() else {
             return;
         };
         let options = kontiki_reconcile::DeleteOptions::for_uid(&uid);
-        let deleted = self
-            .client
-            .delete(known::leases(), LEASES, &self.lease, &options);
-        match tokio::time::timeout(WITHDRAW_TIME_MAX, deleted).await {
+        let deleted =
+            self.client
+                .delete(known::leases(), LEASE_NAMESPACE, &self.lease_name, &options);
+        match tokio::time::timeout(DEREGISTER_TIME_MAX, deleted).await {
             Ok(Ok(())) => {}
             Ok(Err(e)) => {
-                tracing::debug!(error = chain(&e), "the identity Lease cannot be deleted");
+                tracing::debug!(
+                    error = error_chain(&e),
+                    "the identity Lease cannot be deleted"
+                );
             }
             Err(_) => {
                 tracing::debug!("timed out deleting the identity Lease");
@@ -130,7 +133,7 @@ impl Registration {
 }
 
 /// The name of the Lease: a hash of the hostname, as upstream's.
-fn name_of(host: &str) -> String {
+fn lease_name_for_host(host: &str) -> String {
     let hash = Sha256::digest(host.as_bytes());
     format!("apiserver-{}", base32(&hash[..HASH_BYTES]))
 }
@@ -156,21 +159,21 @@ fn base32(bytes: &[u8]) -> String {
     out
 }
 
-fn lease_of(name: &str, holder: &str, master: &Master, now: &str) -> Value {
+fn build_lease(name: &str, holder: &str, master: &Master, now: &str) -> Value {
     let mut annotations = json!({});
     // No pod reaches a loopback address, and endpoints may not have one.
     if !master.address.ip().is_loopback() && !master.address.ip().is_unspecified() {
-        annotations[ADDRESS] = master.address.to_string().into();
+        annotations[ADDRESS_ANNOTATION] = master.address.to_string().into();
     }
-    if let Some(id) = master.member {
-        annotations[MEMBER] = format!("{id:016x}").into();
+    if let Some(id) = master.member_id {
+        annotations[MEMBER_ID_ANNOTATION] = format!("{id:016x}").into();
     }
     let r = known::leases();
     json!({
         "apiVersion": r.api_version(), "kind": r.kind,
         "metadata": {
-            "name": name, "namespace": LEASES, "annotations": annotations,
-            "labels": {IDENTITY.0: IDENTITY.1, "kubernetes.io/hostname": master.name},
+            "name": name, "namespace": LEASE_NAMESPACE, "annotations": annotations,
+            "labels": {IDENTITY_LABEL.0: IDENTITY_LABEL.1, "kubernetes.io/hostname": master.name},
         },
         "spec": {"holderIdentity": holder, "leaseDurationSeconds": DURATION_SECONDS, "renewTime": now},
     })
@@ -180,10 +183,10 @@ fn lease_of(name: &str, holder: &str, master: &Master, now: &str) -> Value {
 async fn write(client: &Client, name: &str, lease: &Value) -> Result<Value, CallError> {
     let r = known::leases();
     match client
-        .patch(r, (LEASES, name), "", PatchKind::Merge, lease)
+        .patch(r, (LEASE_NAMESPACE, name), "", PatchKind::Merge, lease)
         .await
     {
-        Err(e) if e.is_not_found() => client.create(r, LEASES, lease).await,
+        Err(e) if e.is_not_found() => client.create(r, LEASE_NAMESPACE, lease).await,
         other => other,
     }
 }
@@ -196,9 +199,9 @@ mod tests {
     fn lease_names_are_hashes_of_hostnames() {
         assert_eq!(base32(b"foobar"), "mzxw6ytboi");
         assert_eq!(base32(b"f"), "my");
-        let name = name_of("master-1");
+        let name = lease_name_for_host("master-1");
         assert_eq!(name.len(), "apiserver-".len() + 26);
-        assert_ne!(name, name_of("master-2"));
+        assert_ne!(name, lease_name_for_host("master-2"));
     }
 
     #[test]
@@ -206,18 +209,18 @@ mod tests {
         let lease_for = |ip: [u8; 4]| {
             let master = Master {
                 name: "m".into(),
-                member: Some(0xab),
+                member_id: Some(0xab),
                 address: SocketAddr::from((ip, 6443)),
             };
-            lease_of("n", "h", &master, "now")["metadata"]["annotations"].clone()
+            build_lease("n", "h", &master, "now")["metadata"]["annotations"].clone()
         };
         assert_eq!(
             lease_for([10, 0, 0, 1]),
-            json!({ADDRESS: "10.0.0.1:6443", MEMBER: "00000000000000ab"})
+            json!({ADDRESS_ANNOTATION: "10.0.0.1:6443", MEMBER_ID_ANNOTATION: "00000000000000ab"})
         );
         assert_eq!(
             lease_for([127, 0, 0, 1]),
-            json!({MEMBER: "00000000000000ab"})
+            json!({MEMBER_ID_ANNOTATION: "00000000000000ab"})
         );
     }
 }

@@ -9,7 +9,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::histogram::{ADMISSION, AtomicHistogram, WEBHOOKS};
+use super::histogram::{ADMISSION_DURATION_BUCKETS, AtomicHistogram, WEBHOOK_DURATION_BUCKETS};
 use super::{Histograms, PodSecurityMetrics, histograms};
 
 /// Higher status codes are recorded as this value, so that a webhook cannot create unlimited time series.
@@ -53,7 +53,7 @@ struct RejectionLabels {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct SkippedLabels {
+struct FailOpenLabels {
     name: String,
     r#type: &'static str,
 }
@@ -67,7 +67,7 @@ pub(crate) struct WebhookMetrics {
     requests: Family<WebhookRequestLabels, Counter>,
     /// Gauges, because OpenMetrics would add `_total` to a counter, and upstream's names lack it.
     rejections: Family<RejectionLabels, Gauge>,
-    skipped: Family<SkippedLabels, Gauge>,
+    failed_open: Family<FailOpenLabels, Gauge>,
     pub(crate) pod_security: PodSecurityMetrics,
 }
 
@@ -84,7 +84,7 @@ pub(crate) struct WebhookObservation<'a> {
     pub(crate) duration: Duration,
 }
 
-fn text(b: bool) -> &'static str {
+fn bool_label(b: bool) -> &'static str {
     if b { "true" } else { "false" }
 }
 
@@ -95,17 +95,17 @@ impl WebhookMetrics {
             plugins: registry.register(
                 "apiserver_admission_controller_admission_duration_seconds",
                 "Time that an admission plugin takes",
-                histograms(&ADMISSION),
+                histograms(&ADMISSION_DURATION_BUCKETS),
             ),
             steps: registry.register(
                 "apiserver_admission_step_admission_duration_seconds",
                 "Time that all admission plugins take",
-                histograms(&ADMISSION),
+                histograms(&ADMISSION_DURATION_BUCKETS),
             ),
             durations: registry.register(
                 "apiserver_admission_webhook_admission_duration_seconds",
                 "Time that a call of a webhook takes",
-                histograms(&WEBHOOKS),
+                histograms(&WEBHOOK_DURATION_BUCKETS),
             ),
             requests: registry.register(
                 "apiserver_admission_webhook_request",
@@ -117,7 +117,7 @@ impl WebhookMetrics {
                 "Requests that were refused by a webhook, or because it could not be called",
                 Family::default(),
             ),
-            skipped: registry.register(
+            failed_open: registry.register(
                 "apiserver_admission_webhook_fail_open_count",
                 "Requests that were admitted although a webhook call failed (fail open)",
                 Family::default(),
@@ -139,7 +139,7 @@ impl WebhookMetrics {
         let step = StepLabels {
             r#type: kind,
             operation,
-            rejected: text(observation.is_rejected),
+            rejected: bool_label(observation.is_rejected),
         };
         let webhook = WebhookLabels { name, step };
         self.durations
@@ -158,8 +158,8 @@ impl WebhookMetrics {
             };
             self.rejections.get_or_create(&rejection).inc();
         } else if !observation.error_type.is_empty() {
-            let skipped = SkippedLabels { name, r#type: kind };
-            self.skipped.get_or_create(&skipped).inc();
+            let skipped = FailOpenLabels { name, r#type: kind };
+            self.failed_open.get_or_create(&skipped).inc();
         }
     }
 }
@@ -171,7 +171,7 @@ const OPERATIONS: [&str; 4] = ["CREATE", "UPDATE", "DELETE", "CONNECT"];
 pub(crate) struct StepMetrics {
     metrics: WebhookMetrics,
     /// One row per plugin and a last row for the whole chain, each indexed by phase, operation and result.
-    known: Box<[[OnceLock<AtomicHistogram>; 4 * OPERATIONS.len()]]>,
+    histograms: Box<[[OnceLock<AtomicHistogram>; 4 * OPERATIONS.len()]]>,
 }
 
 /// Measures the plugins of a phase, one after the other.
@@ -182,15 +182,15 @@ pub(crate) struct StepTimer<'a> {
     /// The index in a row of [`StepMetrics`] for this phase and operation, if the request is not rejected.
     index: usize,
     started: Instant,
-    last: Instant,
+    last_plugin_end: Instant,
 }
 
 impl StepMetrics {
     pub(crate) fn new(metrics: &WebhookMetrics, plugins: usize) -> StepMetrics {
-        let known = (0..=plugins).map(|_| std::array::from_fn(|_| OnceLock::new()));
+        let rows = (0..=plugins).map(|_| std::array::from_fn(|_| OnceLock::new()));
         StepMetrics {
             metrics: metrics.clone(),
-            known: known.collect(),
+            histograms: rows.collect(),
         }
     }
 
@@ -205,7 +205,7 @@ impl StepMetrics {
             operation,
             index: (usize::from(is_mutating) * OPERATIONS.len() + position) * 2,
             started: now,
-            last: now,
+            last_plugin_end: now,
         }
     }
 }
@@ -215,34 +215,34 @@ impl StepTimer<'_> {
         StepLabels {
             r#type: self.phase,
             operation: self.operation,
-            rejected: text(is_rejected),
+            rejected: bool_label(is_rejected),
         }
     }
 
     /// Records the plugin that has just ended.
-    pub(crate) fn plugin_ended(&mut self, index: usize, name: &'static str, is_rejected: bool) {
+    pub(crate) fn record_plugin(&mut self, index: usize, name: &'static str, is_rejected: bool) {
         let now = Instant::now();
-        let histogram = self.metrics.known[index][self.index + usize::from(is_rejected)]
+        let histogram = self.metrics.histograms[index][self.index + usize::from(is_rejected)]
             .get_or_init(|| {
                 let step = self.labels(is_rejected);
                 let plugins = &self.metrics.metrics.plugins;
                 plugins.get_or_create_owned(&PluginLabels { name, step })
             });
-        histogram.observe(now - self.last);
-        self.last = now;
+        histogram.observe(now - self.last_plugin_end);
+        self.last_plugin_end = now;
     }
 
     /// Records the phase.
-    pub(crate) fn ended(&self, is_rejected: bool) {
+    pub(crate) fn record_phase(&self, is_rejected: bool) {
         let chain_row = self
             .metrics
-            .known
+            .histograms
             .last()
             .expect("the last entry is for all plugins");
         let histogram = chain_row[self.index + usize::from(is_rejected)].get_or_init(|| {
             let steps = &self.metrics.metrics.steps;
             steps.get_or_create_owned(&self.labels(is_rejected))
         });
-        histogram.observe(self.last - self.started);
+        histogram.observe(self.last_plugin_end - self.started);
     }
 }

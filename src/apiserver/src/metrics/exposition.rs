@@ -3,19 +3,22 @@
 use std::collections::HashSet;
 
 /// The content type of Prometheus' text format, the default of scrapers.
-const CLASSIC_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
+const PROMETHEUS_TEXT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
 /// Returns the content type and the metrics in the format that the client accepts. `text` is OpenMetrics.
-pub(crate) fn exposition(text: String, accept: Option<&str>) -> (&'static str, String) {
+pub(crate) fn encode_for_accept_header(
+    text: String,
+    accept: Option<&str>,
+) -> (&'static str, String) {
     if accept.is_some_and(|a| a.contains("application/openmetrics-text")) {
         return (kontiki_base::metrics::CONTENT_TYPE, text);
     }
-    (CLASSIC_TYPE, classic(&text))
+    (PROMETHEUS_TEXT_TYPE, to_prometheus_text(&text))
 }
 
 /// Converts OpenMetrics to Prometheus' text format: counter families get the suffix `_total`, integer bucket bounds lose their `.0`, and `#
 /// EOF` is removed.
-fn classic(text: &str) -> String {
+fn to_prometheus_text(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let counters: HashSet<&str> = text
         .lines()
@@ -34,7 +37,7 @@ fn classic(text: &str) -> String {
                 out.push_str(&format!("# TYPE {name} untyped\n"));
             }
             _ => {
-                match whole_bound(line) {
+                match split_at_integer_bound(line) {
                     Some((start, end)) => {
                         out.push_str(start);
                         out.push_str(end);
@@ -50,7 +53,7 @@ fn classic(text: &str) -> String {
 
 /// If the `le` label (a histogram bucket's upper bound) is a whole number, as in `le="5.0"`, returns the text before and after the `.0`,
 /// which the caller leaves out. Prometheus rules written for kube-apiserver select buckets by the exact text `le="5"`.
-fn whole_bound(line: &str) -> Option<(&str, &str)> {
+fn split_at_integer_bound(line: &str) -> Option<(&str, &str)> {
     let bound = line.find("le=\"")? + 4;
     let end = bound + line[bound..].find('"')?;
     let start = line[..end].strip_suffix(".0")?;
@@ -73,7 +76,7 @@ mod tests {
             .inc_by(2);
         all.register("b", "Level", Gauge::<i64>::default());
         all.register("c", "Sizes", Histogram::new([0.5, 10.0]));
-        let (content_type, text) = exposition(all.encode(), Some("*/*"));
+        let (content_type, text) = encode_for_accept_header(all.encode(), Some("*/*"));
         assert!(content_type.starts_with("text/plain; version=0.0.4"));
         assert_eq!(
             text,
@@ -81,7 +84,7 @@ mod tests {
             # HELP c Sizes.\n# TYPE c histogram\nc_sum 0.0\nc_count 0\n\
             c_bucket{le=\"0.5\"} 0\nc_bucket{le=\"10\"} 0\nc_bucket{le=\"+Inf\"} 0\n"
         );
-        let (content_type, text) = exposition(
+        let (content_type, text) = encode_for_accept_header(
             all.encode(),
             Some("application/openmetrics-text;version=1.0.0,*/*"),
         );

@@ -25,7 +25,7 @@ impl Buckets {
         Buckets { bounds, unit }
     }
 
-    const fn whole(bounds: &'static [u64]) -> Buckets {
+    const fn integers(bounds: &'static [u64]) -> Buckets {
         let unit = 1.0;
         Buckets { bounds, unit }
     }
@@ -57,14 +57,14 @@ const REQUEST_BOUNDS: &[u64] = &[
     60_000 * MS,
 ];
 /// Durations of requests, and of transactions of the store.
-pub(super) static REQUESTS: Buckets = Buckets::seconds(REQUEST_BOUNDS);
+pub(super) static REQUEST_DURATION_BUCKETS: Buckets = Buckets::seconds(REQUEST_BOUNDS);
 /// Durations of requests without the time for webhooks.
-pub(super) static SERVICE_LEVEL: Buckets = Buckets::seconds(REQUEST_BOUNDS.split_at(2).1);
+pub(super) static SLI_DURATION_BUCKETS: Buckets = Buckets::seconds(REQUEST_BOUNDS.split_at(2).1);
 /// Durations of admission plugins.
-pub(super) static ADMISSION: Buckets =
+pub(super) static ADMISSION_DURATION_BUCKETS: Buckets =
     Buckets::seconds(&[5 * MS, 25 * MS, 100 * MS, 500 * MS, 1000 * MS, 2500 * MS]);
 /// Durations of calls of webhooks.
-pub(super) static WEBHOOKS: Buckets = Buckets::seconds(&[
+pub(super) static WEBHOOK_DURATION_BUCKETS: Buckets = Buckets::seconds(&[
     5 * MS,
     25 * MS,
     100 * MS,
@@ -77,7 +77,7 @@ pub(super) static WEBHOOKS: Buckets = Buckets::seconds(&[
 const HOUR: u64 = 3600;
 const DAY: u64 = 24 * HOUR;
 /// The remaining lifetimes of client certificates.
-pub(super) static CERTIFICATES: Buckets = Buckets::whole(&[
+pub(super) static CERTIFICATE_LIFETIME_BUCKETS: Buckets = Buckets::integers(&[
     0,
     HOUR / 2,
     HOUR,
@@ -94,7 +94,7 @@ pub(super) static CERTIFICATES: Buckets = Buckets::whole(&[
     360 * DAY,
 ]);
 /// Sizes of responses.
-pub(super) static RESPONSES: Buckets = Buckets::whole(&[
+pub(super) static RESPONSE_SIZE_BUCKETS: Buckets = Buckets::integers(&[
     1000,
     10_000,
     100_000,
@@ -104,7 +104,7 @@ pub(super) static RESPONSES: Buckets = Buckets::whole(&[
     1_000_000_000,
 ]);
 /// Sizes of watch events.
-pub(super) static WATCH_EVENTS: Buckets = Buckets::whole(&[
+pub(super) static WATCH_EVENT_SIZE_BUCKETS: Buckets = Buckets::integers(&[
     1 << 10,
     2 << 10,
     4 << 10,
@@ -201,7 +201,11 @@ mod tests {
     #[test]
     fn values_count_in_the_first_bucket_that_holds_them() {
         let all = Metrics::default();
-        let durations = all.register("d", "Durations", AtomicHistogram::new(&ADMISSION));
+        let durations = all.register(
+            "d",
+            "Durations",
+            AtomicHistogram::new(&ADMISSION_DURATION_BUCKETS),
+        );
         for ms in [5, 6, 25, 3000] {
             durations.observe(Duration::from_millis(ms));
         }

@@ -68,7 +68,7 @@ impl RequestLabels {
     }
 
     /// The memory addresses of the label strings, as a cheap lookup key: equal addresses imply equal labels.
-    pub(super) fn addresses(&self) -> [usize; 6] {
+    pub(super) fn pointer_keys(&self) -> [usize; 6] {
         [
             self.verb,
             self.group,
@@ -77,7 +77,7 @@ impl RequestLabels {
             self.subresource,
             self.scope,
         ]
-        .map(address)
+        .map(pointer_key)
     }
 
     /// Whether it is a watch, or a connection to a pod or node.
@@ -87,12 +87,12 @@ impl RequestLabels {
 }
 
 /// Combines the memory address of a string with its length, because one string can be a prefix of another.
-pub(super) fn address(text: &'static str) -> usize {
+pub(super) fn pointer_key(text: &'static str) -> usize {
     text.as_ptr().addr() ^ text.len().rotate_right(16)
 }
 
 /// The label `dry_run` of a request.
-pub(crate) fn dry_run(query: &Query) -> &'static str {
+pub(crate) fn dry_run_label(query: &Query) -> &'static str {
     let mut values = query.all("dryRun");
     match values.next() {
         None => "",
@@ -160,7 +160,7 @@ mod tests {
         ] {
             assert_eq!(labels(method, uri, content_type), expected, "{uri}");
         }
-        let dry = |q| dry_run(&Query::parse(Some(q)));
+        let dry = |q| dry_run_label(&Query::parse(Some(q)));
         assert_eq!(dry("dryRun=All&dryRun=All"), "All");
         assert_eq!((dry("dryRun=x"), dry("dryRunAll")), ("invalid", ""));
     }

@@ -62,7 +62,7 @@ impl PodSecurityMetrics {
     }
 
     /// Counts an evaluation. Level and version are as in `restricted:v1.30`.
-    pub(crate) fn evaluated(
+    pub(crate) fn record_evaluation(
         &self,
         is_allowed: bool,
         (level, version): (&str, &str),
@@ -79,11 +79,11 @@ impl PodSecurityMetrics {
         self.evaluations.get_or_create(&labels).inc();
     }
 
-    pub(crate) fn exempted(&self, request: &PodSecurityRequest) {
+    pub(crate) fn record_exemption(&self, request: &PodSecurityRequest) {
         self.exemptions.get_or_create(request).inc();
     }
 
-    pub(crate) fn failed(&self, is_fatal: bool, request: PodSecurityRequest) {
+    pub(crate) fn record_error(&self, is_fatal: bool, request: PodSecurityRequest) {
         let fatal = if is_fatal { "true" } else { "false" };
         let labels = ErrorLabels { fatal, request };
         self.errors.get_or_create(&labels).inc();

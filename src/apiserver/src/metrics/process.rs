@@ -15,13 +15,13 @@ const EOF: &str = "# EOF\n";
 struct Usage {
     cpu_seconds: f64,
     /// The start time of the process, in seconds since boot.
-    started: f64,
+    started_seconds_after_boot: f64,
     resident_bytes: u64,
     virtual_bytes: u64,
 }
 
 /// Adds the metrics to OpenMetrics text. Values that cannot be read are omitted.
-pub(crate) fn add_to(mut text: String) -> String {
+pub(crate) fn append_process_metrics(mut text: String) -> String {
     let end = text.ends_with(EOF).then(|| text.len() - EOF.len());
     text.truncate(end.unwrap_or(text.len()));
     let mut add = |name: &str, kind: &str, value: &dyn std::fmt::Display| {
@@ -42,7 +42,7 @@ pub(crate) fn add_to(mut text: String) -> String {
             &usage.virtual_bytes,
         );
         if let Some(boot) = number_after::<f64>(&read("/proc/stat"), "btime") {
-            let started = boot + usage.started;
+            let started = boot + usage.started_seconds_after_boot;
             add("process_start_time_seconds", "gauge", &started);
         }
     }
@@ -86,7 +86,7 @@ impl Usage {
         };
         Some(Usage {
             cpu_seconds: (ticks(14)? + ticks(15)?) / TICKS_PER_SECOND,
-            started: ticks(22)? / TICKS_PER_SECOND,
+            started_seconds_after_boot: ticks(22)? / TICKS_PER_SECOND,
             resident_bytes: bytes("VmRSS:")?,
             virtual_bytes: bytes("VmSize:")?,
         })
@@ -98,18 +98,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn usage_is_read_from_the_lines_of_the_kernel() {
+    fn usage_is_parsed_from_proc_stat_and_status() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194304 102 0 0 0 150 50 9 9 20 0 1 0 1250 3133440 395 1";
         let status = "Name:\ta\nVmSize:\t    3060 kB\nVmRSS:\t    2176 kB\n";
         let expected = Usage {
             cpu_seconds: 2.0,
-            started: 12.5,
+            started_seconds_after_boot: 12.5,
             resident_bytes: 2176 << 10,
             virtual_bytes: 3060 << 10,
         };
         assert_eq!(Usage::parse(stat, status), Some(expected));
         assert_eq!(Usage::parse("", ""), None);
-        let text = add_to(format!("a 1\n{EOF}"));
+        let text = append_process_metrics(format!("a 1\n{EOF}"));
         assert!(text.starts_with("a 1\n# TYPE") && text.ends_with(EOF));
         assert_eq!(text.matches(EOF).count(), 1);
         for name in [

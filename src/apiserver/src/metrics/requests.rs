@@ -11,8 +11,10 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
-use super::histogram::{AtomicHistogram, REQUESTS, RESPONSES, SERVICE_LEVEL};
-use super::labels::{RequestLabels, address};
+use super::histogram::{
+    AtomicHistogram, REQUEST_DURATION_BUCKETS, RESPONSE_SIZE_BUCKETS, SLI_DURATION_BUCKETS,
+};
+use super::labels::{RequestLabels, pointer_key};
 use super::{Histograms, histograms};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -38,17 +40,17 @@ struct CodeLabels {
 }
 
 /// A finished request.
-pub(crate) struct Observation {
+pub(crate) struct RequestObservation {
     pub(crate) labels: RequestLabels,
     pub(crate) dry_run: &'static str,
     pub(crate) code: StatusCode,
     pub(crate) duration: Duration,
     /// The time spent waiting for webhooks and in flow control queues, which the service level metric excludes.
-    pub(crate) excluded: Duration,
+    pub(crate) wait_time: Duration,
     /// The size of the response, if it is known.
-    pub(crate) bytes: Option<u64>,
+    pub(crate) response_bytes: Option<u64>,
     /// Whether this server has ended the request to protect itself.
-    pub(crate) is_terminated: bool,
+    pub(crate) is_terminated_by_server: bool,
 }
 
 /// The memory addresses of the label strings, and the status code.
@@ -58,11 +60,11 @@ type SeriesKey = [usize; 8];
 pub(super) struct RequestMetrics {
     counts: Family<CountLabels, Counter>,
     durations: Family<DurationLabels, AtomicHistogram, Histograms>,
-    service_level: Family<RequestLabels, AtomicHistogram, Histograms>,
+    sli_durations: Family<RequestLabels, AtomicHistogram, Histograms>,
     sizes: Family<RequestLabels, AtomicHistogram, Histograms>,
     terminations: Family<CodeLabels, Counter>,
     /// The series used so far. Comparing the addresses of the labels is ten times faster than hashing their text.
-    known: Arc<RwLock<BTreeMap<SeriesKey, RequestSeries>>>,
+    series_cache: Arc<RwLock<BTreeMap<SeriesKey, RequestSeries>>>,
 }
 
 /// The metrics of requests with the same labels.
@@ -71,21 +73,21 @@ struct RequestSeries {
     /// `None` for watches and streams, whose duration is up to their clients.
     duration: Option<AtomicHistogram>,
     /// `None` for dry runs.
-    service_level: Option<AtomicHistogram>,
+    sli_duration: Option<AtomicHistogram>,
     /// `None` for writes.
     size: Option<AtomicHistogram>,
 }
 
 impl RequestSeries {
-    fn record(&self, observation: &Observation) {
+    fn record(&self, observation: &RequestObservation) {
         self.count.inc();
         if let Some(duration) = &self.duration {
             duration.observe(observation.duration);
         }
-        if let Some(service_level) = &self.service_level {
-            service_level.observe(observation.duration.saturating_sub(observation.excluded));
+        if let Some(service_level) = &self.sli_duration {
+            service_level.observe(observation.duration.saturating_sub(observation.wait_time));
         }
-        if let (Some(size), Some(bytes)) = (&self.size, observation.bytes) {
+        if let (Some(size), Some(bytes)) = (&self.size, observation.response_bytes) {
             size.observe_integer(bytes);
         }
     }
@@ -98,31 +100,32 @@ impl RequestMetrics {
             durations: registry.register(
                 "apiserver_request_duration_seconds",
                 "Request latency, from the request headers to the response headers",
-                histograms(&REQUESTS),
+                histograms(&REQUEST_DURATION_BUCKETS),
             ),
-            service_level: registry.register(
+            sli_durations: registry.register(
                 "apiserver_request_sli_duration_seconds",
                 "Request latency, excluding webhook calls and priority and fairness queues",
-                histograms(&SERVICE_LEVEL),
+                histograms(&SLI_DURATION_BUCKETS),
             ),
             sizes: registry.register(
                 "apiserver_response_sizes",
                 "Sizes of the responses to reads, in bytes",
-                histograms(&RESPONSES),
+                histograms(&RESPONSE_SIZE_BUCKETS),
             ),
             terminations: registry.register(
                 "apiserver_request_terminations",
                 "Requests that were refused or ended to protect the server",
                 Family::default(),
             ),
-            known: Arc::default(),
+            series_cache: Arc::default(),
         }
     }
 
-    pub(super) fn observe(&self, observation: &Observation) {
-        let [verb, group, version, resource, subresource, scope] = observation.labels.addresses();
+    pub(super) fn observe(&self, observation: &RequestObservation) {
+        let [verb, group, version, resource, subresource, scope] =
+            observation.labels.pointer_keys();
         let (dry_run, code) = (
-            address(observation.dry_run),
+            pointer_key(observation.dry_run),
             usize::from(observation.code.as_u16()),
         );
         let key = [
@@ -135,21 +138,21 @@ impl RequestMetrics {
             version,
             dry_run,
         ];
-        if observation.is_terminated {
+        if observation.is_terminated_by_server {
             let (request, code) = (observation.labels, observation.code.as_u16());
             let ended = CodeLabels { request, code };
             self.terminations.get_or_create(&ended).inc();
         }
-        if let Some(series) = self.known.read().get(&key) {
+        if let Some(series) = self.series_cache.read().get(&key) {
             series.record(observation);
             return;
         }
         let series = self.series(observation);
         series.record(observation);
-        self.known.write().insert(key, series);
+        self.series_cache.write().insert(key, series);
     }
 
-    fn series(&self, observation: &Observation) -> RequestSeries {
+    fn series(&self, observation: &RequestObservation) -> RequestSeries {
         let (request, dry_run, code) = (
             observation.labels,
             observation.dry_run,
@@ -170,7 +173,7 @@ impl RequestMetrics {
         RequestSeries {
             count: self.counts.get_or_create_owned(&count),
             duration,
-            service_level: counts_for_sli.then(|| self.service_level.get_or_create_owned(&request)),
+            sli_duration: counts_for_sli.then(|| self.sli_durations.get_or_create_owned(&request)),
             size: is_read.then(|| self.sizes.get_or_create_owned(&request)),
         }
     }

@@ -102,7 +102,7 @@ pub(super) fn parse_response(
 ///
 /// # Errors
 /// The converted object is invalid.
-pub(super) fn accept(
+pub(super) fn validate_converted_object(
     original: &Value,
     mut converted: Value,
     api_version: &str,
@@ -111,7 +111,7 @@ pub(super) fn accept(
     if kind.is_empty() {
         return Err(format!(
             "Object 'Kind' is missing in '{}'",
-            shortened(&converted)
+            truncated_text(&converted)
         ));
     }
     let version = text(&converted, &["apiVersion"]);
@@ -156,7 +156,7 @@ pub(super) fn accept(
         match new_metadata.get(field) {
             None | Some(Value::Null) => drop(metadata.remove(field)),
             Some(Value::Object(entries)) => {
-                check_entries(field, entries, metadata.get(field))?;
+                validate_labels_or_annotations(field, entries, metadata.get(field))?;
                 metadata.insert(field.to_owned(), json!(entries));
             }
             Some(other) => {
@@ -171,7 +171,7 @@ pub(super) fn accept(
 }
 
 /// Validates labels or annotations, except those that the original object already had.
-fn check_entries(
+fn validate_labels_or_annotations(
     field: &str,
     entries: &Map<String, Value>,
     before: Option<&Value>,
@@ -217,7 +217,7 @@ fn check_entries(
 }
 
 /// The start of a value, for messages.
-fn shortened(value: &Value) -> String {
+fn truncated_text(value: &Value) -> String {
     const CHARS_MAX: usize = 256;
     value.to_string().chars().take(CHARS_MAX).collect()
 }
@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_checked_as_upstream_does_it() {
+    fn responses_are_validated_as_in_upstream() {
         let answer = |response: Value| json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "response": response});
         let parse = |version, answer: &Value| {
             parse_response(answer.to_string().as_bytes(), version, "u").map(|objects| objects.len())
@@ -270,8 +270,9 @@ mod tests {
             assert_eq!(parse(ReviewVersion::V1, &wrong), Err(why.to_owned()));
         }
         // `v1beta1` has no such checks.
-        let anonymous = json!({"response": {"result": success, "convertedObjects": [{}]}});
-        assert_eq!(parse(ReviewVersion::V1Beta1, &anonymous), Ok(1));
+        let without_type_and_uid =
+            json!({"response": {"result": success, "convertedObjects": [{}]}});
+        assert_eq!(parse(ReviewVersion::V1Beta1, &without_type_and_uid), Ok(1));
     }
 
     #[test]
@@ -283,7 +284,7 @@ mod tests {
         let converted = |change: &dyn Fn(&mut Value)| {
             let mut object = json!({"apiVersion": "g/v2", "kind": "K", "metadata": {"name": "a", "namespace": "n", "uid": "u"}});
             change(&mut object);
-            accept(&original, object, "g/v2")
+            validate_converted_object(&original, object, "g/v2")
         };
         let accepted = converted(&|o| {
             o["metadata"]["labels"] = json!({"new": "2"});

@@ -7,12 +7,12 @@ use kontiki_api::object::{list, text};
 use serde_json::Value;
 
 use super::review;
-use crate::webhook_client::{Endpoint, Post, ReviewVersion, WebhookClient};
+use crate::webhook_client::{Endpoint, ReviewVersion, WebhookClient, WebhookPost};
 
 /// Upstream's time limit of a review.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum size of a response. Converted objects may grow, because many webhooks keep the fields of other versions in annotations.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// A webhook and its connections.
 pub(crate) struct ConversionWebhook {
@@ -49,14 +49,15 @@ impl ConversionWebhook {
         let (from, kind) = (text(first, &["apiVersion"]), text(first, &["kind"]));
         let name = format!("conversion webhook for {from}, Kind={kind}");
         let uid = crate::uid::random();
-        let post = Post {
+        let post = WebhookPost {
             body: review::encode(version, &uid, api_version, &objects),
             timeout: TIMEOUT,
-            response_bytes_max: ANSWER_BYTES_MAX,
+            response_bytes_max: RESPONSE_BYTES_MAX,
         };
-        let answer = self.endpoint.post(client, services, &post).await;
-        let answer = answer.map_err(|e| e.to_string());
-        let converted = answer.and_then(|answer| review::parse_response(&answer, version, &uid));
+        let response = self.endpoint.post(client, services, &post).await;
+        let response = response.map_err(|e| e.to_string());
+        let converted =
+            response.and_then(|response| review::parse_response(&response, version, &uid));
         let converted = converted.map_err(|why| format!("{name} failed: {why}"))?;
         if converted.len() != objects.len() {
             let (returned, expected) = (converted.len(), objects.len());
@@ -64,7 +65,7 @@ impl ConversionWebhook {
             return Err(why);
         }
         for (i, (object, converted)) in objects.into_iter().zip(converted).enumerate() {
-            let checked = review::accept(object, converted, api_version);
+            let checked = review::validate_converted_object(object, converted, api_version);
             *object = checked.map_err(|why| {
                 format!("{name} returned invalid converted object at index {i}: {why}")
             })?;

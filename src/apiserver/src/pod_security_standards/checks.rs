@@ -76,7 +76,7 @@ const CHECKS: [Check; 19] = [
         &[
             (0, privileges::proc_mount),
             (35, |pod| {
-                users::unless_in_user_namespace(pod, privileges::proc_mount)
+                users::skip_for_user_namespace_pods(pod, privileges::proc_mount)
             }),
         ],
     ),
@@ -108,7 +108,7 @@ const CHECKS: [Check; 19] = [
         None,
         &[
             (8, privileges::escalation),
-            (25, |pod| unless_for_windows(pod, privileges::escalation)),
+            (25, |pod| skip_for_windows_pods(pod, privileges::escalation)),
         ],
     ),
     restricted(
@@ -117,7 +117,7 @@ const CHECKS: [Check; 19] = [
         &[
             (22, privileges::restricted_capabilities),
             (25, |pod| {
-                unless_for_windows(pod, privileges::restricted_capabilities)
+                skip_for_windows_pods(pod, privileges::restricted_capabilities)
             }),
         ],
     ),
@@ -135,9 +135,9 @@ const CHECKS: [Check; 19] = [
         "runAsNonRoot",
         None,
         &[
-            (0, users::non_root),
+            (0, users::run_as_non_root),
             (35, |pod| {
-                users::unless_in_user_namespace(pod, users::non_root)
+                users::skip_for_user_namespace_pods(pod, users::run_as_non_root)
             }),
         ],
     ),
@@ -145,8 +145,10 @@ const CHECKS: [Check; 19] = [
         "runAsUser",
         None,
         &[
-            (23, users::root),
-            (35, |pod| users::unless_in_user_namespace(pod, users::root)),
+            (23, users::run_as_user),
+            (35, |pod| {
+                users::skip_for_user_namespace_pods(pod, users::run_as_user)
+            }),
         ],
     ),
     restricted(
@@ -155,14 +157,14 @@ const CHECKS: [Check; 19] = [
         &[
             (19, profiles::required_seccomp),
             (25, |pod| {
-                unless_for_windows(pod, profiles::required_seccomp)
+                skip_for_windows_pods(pod, profiles::required_seccomp)
             }),
         ],
     ),
 ];
 
 /// Skips a check for Windows pods, for which validation forbids the checked field.
-fn unless_for_windows(pod: PodParts<'_>, check: CheckFn) -> Option<Violation> {
+fn skip_for_windows_pods(pod: PodParts<'_>, check: CheckFn) -> Option<Violation> {
     if pod.is_for_windows() {
         None
     } else {
@@ -172,17 +174,17 @@ fn unless_for_windows(pod: PodParts<'_>, check: CheckFn) -> Option<Violation> {
 
 impl Check {
     /// Returns the check's function for this version, or `None` if the check was introduced later.
-    fn at(&self, version: Version) -> Option<CheckFn> {
-        let is_known = |since: u32| match version {
+    fn for_version(&self, version: Version) -> Option<CheckFn> {
+        let is_in_effect = |since: u32| match version {
             Version::Minor(minor) => since <= minor,
             Version::Latest => true,
         };
-        let known = self
+        let newest = self
             .revisions
             .iter()
             .rev()
-            .find(|(since, _)| is_known(*since));
-        known.map(|(_, check)| *check)
+            .find(|(since, _)| is_in_effect(*since));
+        newest.map(|(_, check)| *check)
     }
 }
 
@@ -214,7 +216,7 @@ impl Violations {
 pub(crate) fn evaluate(policy: LevelVersion, metadata: &Value, spec: &Value) -> Violations {
     let active = CHECKS.iter().filter(|c| c.level <= policy.level);
     let active: Vec<(&Check, CheckFn)> = active
-        .filter_map(|c| Some((c, c.at(policy.version)?)))
+        .filter_map(|c| Some((c, c.for_version(policy.version)?)))
         .collect();
     let is_replaced = |id: &str| active.iter().any(|(c, _)| c.replaces == Some(id));
     let pod = PodParts { metadata, spec };

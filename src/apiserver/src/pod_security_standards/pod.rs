@@ -20,7 +20,7 @@ impl<'a> PodParts<'a> {
     }
 
     /// The names of the containers for which `is_bad` holds.
-    pub(super) fn containers_where(
+    pub(super) fn container_names_where(
         self,
         mut is_bad: impl FnMut(&'a Value) -> bool,
     ) -> Vec<&'a str> {
@@ -39,8 +39,11 @@ impl<'a> PodParts<'a> {
 }
 
 /// A field of the `securityContext` of a pod's spec or of a container, if it is set.
-pub(super) fn security<'a>(holder: &'a Value, path: &[&str]) -> Option<&'a Value> {
-    let context = holder.get("securityContext")?;
+pub(super) fn security_context_field<'a>(
+    spec_or_container: &'a Value,
+    path: &[&str],
+) -> Option<&'a Value> {
+    let context = spec_or_container.get("securityContext")?;
     object::get(context, path).filter(|v| !v.is_null())
 }
 
@@ -51,7 +54,7 @@ pub(super) fn quoted<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
 }
 
 /// `container "a"` or `containers "a", "b"`.
-pub(super) fn named(noun: &str, names: &[&str]) -> String {
+pub(super) fn noun_with_names(noun: &str, names: &[&str]) -> String {
     format!(
         "{} {}",
         plural(noun, names.len()),
@@ -65,12 +68,12 @@ pub(super) fn plural(noun: &str, n: usize) -> String {
 }
 
 /// Names the source of a forbidden value in a message: the pod, containers, or both. `None` if neither sets it.
-pub(super) fn describe_violators(pod: bool, containers: &[&str]) -> Option<String> {
-    let pod = pod.then(|| "pod".to_owned());
-    let containers = (!containers.is_empty()).then(|| named("container", containers));
-    let all: Vec<String> = pod.into_iter().chain(containers).collect();
+pub(super) fn describe_violators(includes_pod: bool, containers: &[&str]) -> Option<String> {
+    let includes_pod = includes_pod.then(|| "pod".to_owned());
+    let containers = (!containers.is_empty()).then(|| noun_with_names("container", containers));
+    let all: Vec<String> = includes_pod.into_iter().chain(containers).collect();
     (!all.is_empty()).then(|| all.join(" and "))
 }
 
 /// Values in alphabetical order, without duplicates.
-pub(super) type Values<'a> = BTreeSet<&'a str>;
+pub(super) type SortedValues<'a> = BTreeSet<&'a str>;

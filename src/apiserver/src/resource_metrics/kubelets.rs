@@ -19,7 +19,7 @@ use crate::streams::{self, Backend, StreamProxy, Upstream, UpstreamConnection};
 /// The timeout of a scrape.
 const KUBELET_TIME_MAX: Duration = Duration::from_secs(3);
 /// The maximum size of a response: about 10,000 containers.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// The connections to kubelets.
 pub(super) struct KubeletConnections {
@@ -29,20 +29,21 @@ pub(super) struct KubeletConnections {
 }
 
 /// The kubelets of all nodes whose `Ready` condition is not `Unknown`.
-pub(super) fn reachable(objects: &dyn ObjectReader) -> Vec<Upstream> {
+pub(super) fn reachable_kubelets(objects: &dyn ObjectReader) -> Vec<Upstream> {
     let mut kubelets = Vec::new();
-    objects.each("", "nodes", &mut |node| kubelets.extend(kubelet(node)));
+    objects.for_each("", "nodes", &mut |node| kubelets.extend(kubelet(node)));
     kubelets
 }
 
 /// The kubelet of a node; `None` if the node's `Ready` condition is `Unknown`.
 fn kubelet(node: &Value) -> Option<Upstream> {
     let mut conditions = list(node, &["status", "conditions"]).iter();
-    let is_lost = |c: &Value| text(c, &["type"]) == "Ready" && text(c, &["status"]) == "Unknown";
-    if conditions.any(is_lost) {
+    let is_readiness_unknown =
+        |c: &Value| text(c, &["type"]) == "Ready" && text(c, &["status"]) == "Unknown";
+    if conditions.any(is_readiness_unknown) {
         return None;
     }
-    let (host, port) = streams::kubelet(node).ok()?;
+    let (host, port) = streams::kubelet_address(node).ok()?;
     Some(Upstream {
         node: name(node).to_owned(),
         backend: Backend::Kubelet,
@@ -71,7 +72,7 @@ impl KubeletConnections {
     ///
     /// # Errors
     /// The kubelet does not answer, or refuses the request.
-    pub(super) async fn sample(&self, kubelet: Upstream) -> Result<NodeSample, String> {
+    pub(super) async fn scrape(&self, kubelet: Upstream) -> Result<NodeSample, String> {
         let exchange = async {
             let idle = self.idle.lock().remove(&kubelet.node);
             if let Some(connection) = idle.filter(|c| !c.is_closed())
@@ -83,8 +84,8 @@ impl KubeletConnections {
             let connection = connection.map_err(|e| e.to_string())?;
             self.request(&kubelet, connection).await
         };
-        let answer = tokio::time::timeout(KUBELET_TIME_MAX, exchange).await;
-        answer.unwrap_or_else(|_| Err("the request timed out".into()))
+        let response = tokio::time::timeout(KUBELET_TIME_MAX, exchange).await;
+        response.unwrap_or_else(|_| Err("the request timed out".into()))
     }
 
     async fn request(
@@ -97,12 +98,12 @@ impl KubeletConnections {
         *request.uri_mut() = http::Uri::try_from(&kubelet.path).map_err(|e| e.to_string())?;
         let host = HeaderValue::from_str(&kubelet.node).map_err(|e| e.to_string())?;
         request.headers_mut().insert(HOST, host);
-        let answer = connection.send_request(request).await;
-        let (head, body) = answer.map_err(|e| e.to_string())?.into_parts();
+        let response = connection.send_request(request).await;
+        let (head, body) = response.map_err(|e| e.to_string())?.into_parts();
         if head.status != StatusCode::OK {
             return Err(format!("it answers {}", head.status));
         }
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
         let text = body.map_err(|e| e.to_string())?.to_bytes();
         let now_ms = Timestamp::now().as_millisecond();
         let sample = NodeSample::parse(&String::from_utf8_lossy(&text), now_ms);
@@ -119,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_nodes_are_not_asked() {
+    fn nodes_with_unknown_readiness_are_not_scraped() {
         let node = |ready: &str| {
             let node = json!({"metadata": {"name": "n"}, "status": {
                 "addresses": [{"type": "InternalIP", "address": "192.0.2.1"}],

@@ -6,13 +6,13 @@ use std::sync::LazyLock;
 
 use jiff::Timestamp;
 use kontiki_api::object::{list, name, text, time_text};
-use kontiki_api::{ApiError, Quantity, Reason, fields, labels};
+use kontiki_api::{ApiError, Quantity, Reason, field_selector, labels};
 use kontiki_registry::{Column, Strategy};
 use serde_json::{Map, Value, json};
 
 use super::usage::{Measurement, Usage};
-use super::{ResourceMetrics, not_watched};
-use crate::api_services::METRICS;
+use super::{ResourceMetrics, watch_not_supported};
+use crate::api_services::METRICS_GROUP_VERSION;
 use crate::cache::{Entry, Filter};
 use crate::negotiate::{AcceptedMediaType, Transform, negotiate};
 use crate::request::{Query, ResourcePath};
@@ -86,7 +86,7 @@ fn duration_text(ms: i64) -> String {
 }
 
 fn usage_of(m: &Measurement) -> Value {
-    let nanos = format!("{}n", (m.cpu * 1e9) as i64);
+    let nanos = format!("{}n", (m.cpu_cores * 1e9) as i64);
     let cpu = nanos.parse().unwrap_or(Quantity::ZERO);
     let memory = Quantity::from_bytes(m.memory_bytes as i64);
     json!({"cpu": cpu.to_string(), "memory": memory.to_string()})
@@ -99,7 +99,7 @@ fn metrics_of(
     entry: &Entry,
     now: Timestamp,
 ) -> Option<Value> {
-    let (measured, key, value) = match measured_resource {
+    let (measurement, key, value) = match measured_resource {
         MeasuredResource::Nodes => {
             let node = usage.nodes.get(&entry.name)?;
             (*node, "usage", usage_of(node))
@@ -125,8 +125,8 @@ fn metrics_of(
         let labels = labels.map(|(k, v)| (k.to_string(), Value::from(&**v)));
         metadata["labels"] = labels.collect::<Map<_, _>>().into();
     }
-    let measured_at = Timestamp::from_millisecond(measured.measured_ms).unwrap_or(now);
-    let window = duration_text(measured.window_ms);
+    let measured_at = Timestamp::from_millisecond(measurement.measured_ms).unwrap_or(now);
+    let window = duration_text(measurement.window_ms);
     Some(
         json!({"metadata": metadata, "timestamp": time_text(measured_at), "window": window, key: value}),
     )
@@ -145,19 +145,19 @@ fn not_found(group: &str, resource: &str, name: &str) -> ApiError {
 
 /// The selectors of a list. Fields other than name and namespace select nothing, as no metrics have them.
 fn filter(
-    measured: MeasuredResource,
+    resource: MeasuredResource,
     path: &ResourcePath,
     query: &Query,
 ) -> Result<Filter, ApiError> {
     let labels = labels::Selector::parse(query.get("labelSelector"));
     let labels = labels.map_err(ApiError::bad_request)?;
-    let fields = fields::Selector::parse(query.get("fieldSelector"));
+    let fields = field_selector::Selector::parse(query.get("fieldSelector"));
     let fields = fields.map_err(ApiError::bad_request)?;
     Ok(Filter::new(
         &path.namespace,
         labels,
         fields,
-        measured == MeasuredResource::Nodes,
+        resource == MeasuredResource::Nodes,
     ))
 }
 
@@ -166,14 +166,14 @@ impl ResourceMetrics {
     ///
     /// # Errors
     /// The object has no metrics, or the request is invalid.
-    pub(crate) async fn answer(
+    pub(crate) async fn serve(
         &self,
         path: &ResourcePath,
         verb: &str,
         query: &Query,
         accept: &str,
     ) -> Result<Option<(Value, AcceptedMediaType)>, ApiError> {
-        let measured = match &*path.resource {
+        let resource = match &*path.resource {
             "nodes" if path.namespace.is_empty() => MeasuredResource::Nodes,
             "pods" if path.name.is_empty() || !path.namespace.is_empty() => MeasuredResource::Pods,
             _ => return Ok(None),
@@ -184,34 +184,34 @@ impl ResourceMetrics {
         // Metrics have tables, but no protobuf encoding.
         let accepted = negotiate(accept, query, true, false)?;
         let now = self.engine.now();
-        let answer = match verb {
+        let body = match verb {
             "get" => {
-                let object = self.get(measured, path, now).await?;
+                let object = self.get(resource, path, now).await?;
                 table::transformed(&MetricsTable, object, &accepted, now)
             }
             "list" => {
-                let filter = filter(measured, path, query)?;
+                let filter = filter(resource, path, query)?;
                 let usage = self.usage().await;
-                let kind = self.engine.kinds().stored("", &path.resource);
+                let kind = self.engine.kinds().storage_kind("", &path.resource);
                 let entries = kind.map(|k| k.cache.snapshot(&filter).entries);
                 let entries = entries.iter().flatten();
-                let objects = entries.filter_map(|e| metrics_of(measured, &usage, e, now));
-                list_of(measured, objects.collect(), &accepted, now)
+                let objects = entries.filter_map(|e| metrics_of(resource, &usage, e, now));
+                list_of(resource, objects.collect(), &accepted, now)
             }
-            _ => return Err(not_watched(&path.resource)),
+            _ => return Err(watch_not_supported(&path.resource)),
         };
-        Ok(Some((answer, accepted)))
+        Ok(Some((body, accepted)))
     }
 
     async fn get(
         &self,
-        measured: MeasuredResource,
+        resource: MeasuredResource,
         path: &ResourcePath,
         now: Timestamp,
     ) -> Result<Value, ApiError> {
-        let kind = self.engine.kinds().stored("", &path.resource);
+        let kind = self.engine.kinds().storage_kind("", &path.resource);
         let entry = kind.and_then(|k| k.cache.get(&path.namespace, &path.name));
-        let (entry, metrics_resource, name) = match measured {
+        let (entry, metrics_resource, name) = match resource {
             MeasuredResource::Nodes => (entry, "nodemetrics", path.name.clone()),
             MeasuredResource::Pods => {
                 // Like metrics-server, report only running pods.
@@ -221,35 +221,36 @@ impl ResourceMetrics {
             }
         };
         let entry = entry.ok_or_else(|| not_found("", &path.resource, &path.name))?;
-        let metrics = metrics_of(measured, &*self.usage().await, &entry, now);
-        let mut object = metrics.ok_or_else(|| not_found(METRICS.0, metrics_resource, &name))?;
-        object["kind"] = kind_of(measured).into();
+        let metrics = metrics_of(resource, &*self.usage().await, &entry, now);
+        let mut object =
+            metrics.ok_or_else(|| not_found(METRICS_GROUP_VERSION.0, metrics_resource, &name))?;
+        object["kind"] = kind_of(resource).into();
         object["apiVersion"] = api_version().into();
         Ok(object)
     }
 }
 
-fn kind_of(measured: MeasuredResource) -> &'static str {
-    match measured {
+fn kind_of(resource: MeasuredResource) -> &'static str {
+    match resource {
         MeasuredResource::Nodes => "NodeMetrics",
         MeasuredResource::Pods => "PodMetrics",
     }
 }
 
 fn api_version() -> String {
-    format!("{}/{}", METRICS.0, METRICS.1)
+    format!("{}/{}", METRICS_GROUP_VERSION.0, METRICS_GROUP_VERSION.1)
 }
 
 /// A list in the form that the client accepts. Tables without rows have no columns, as those of metrics-server.
 fn list_of(
-    measured: MeasuredResource,
+    resource: MeasuredResource,
     objects: Vec<Value>,
     accepted: &AcceptedMediaType,
     now: Timestamp,
 ) -> Value {
     match accepted.transform {
         Transform::None => json!({
-            "kind": format!("{}List", kind_of(measured)), "apiVersion": api_version(), "metadata": {}, "items": objects,
+            "kind": format!("{}List", kind_of(resource)), "apiVersion": api_version(), "metadata": {}, "items": objects,
         }),
         Transform::Table => {
             let has_columns = !objects.is_empty();
@@ -262,11 +263,11 @@ fn list_of(
                 has_columns,
             )
         }
-        Transform::Partial | Transform::PartialList => {
+        Transform::PartialMetadata | Transform::PartialMetadataList => {
             let items = objects.into_iter();
             let items = items.map(|o| table::transformed(&MetricsTable, o, accepted, now));
             json!({
-                "kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{}", accepted.version),
+                "kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{}", accepted.meta_version),
                 "metadata": {}, "items": items.collect::<Vec<_>>(),
             })
         }
@@ -289,7 +290,7 @@ mod tests {
             let measured = Measurement {
                 measured_ms: 0,
                 window_ms: 0,
-                cpu,
+                cpu_cores: cpu,
                 memory_bytes: 3_145_728.0,
             };
             json!({"usage": usage_of(&measured)})
@@ -302,7 +303,7 @@ mod tests {
 
     #[test]
     fn missing_metrics_have_the_messages_of_metrics_server() {
-        let missing = not_found(METRICS.0, "podmetrics", "n/p");
+        let missing = not_found(METRICS_GROUP_VERSION.0, "podmetrics", "n/p");
         assert_eq!(
             missing.to_string(),
             "podmetrics.metrics.k8s.io \"n/p\" not found"

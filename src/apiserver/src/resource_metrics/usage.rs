@@ -19,7 +19,7 @@ pub(super) struct Measurement {
     pub(super) measured_ms: i64,
     pub(super) window_ms: i64,
     /// The CPU usage in cores.
-    pub(super) cpu: f64,
+    pub(super) cpu_cores: f64,
     pub(super) memory_bytes: f64,
 }
 
@@ -42,7 +42,7 @@ fn between(first: &Sample, last: &Sample) -> Option<Measurement> {
     Some(Measurement {
         measured_ms: last.measured_ms,
         window_ms,
-        cpu: (last.cpu_seconds - first.cpu_seconds) / seconds,
+        cpu_cores: (last.cpu_seconds - first.cpu_seconds) / seconds,
         memory_bytes: last.memory_bytes,
     })
 }
@@ -117,12 +117,12 @@ mod tests {
         let first = node(10.0, 100, &[("a", sample(50, 100, 1.0))]);
         let last = node(25.0, 110, &[("a", sample(50, 110, 6.0))]);
         let usage = Usage::between(&first, &last);
-        assert_eq!(usage.nodes["node"].cpu, 1.5);
+        assert_eq!(usage.nodes["node"].cpu_cores, 1.5);
         let containers = &usage.pods[&("n".into(), "p".into())];
         let expected = Measurement {
             measured_ms: 110_000,
             window_ms: 10_000,
-            cpu: 0.5,
+            cpu_cores: 0.5,
             memory_bytes: 10.0,
         };
         assert_eq!(containers[..], [("a".into(), expected)]);
@@ -136,7 +136,8 @@ mod tests {
     #[test]
     fn new_containers_are_measured_from_their_start() {
         let first = sample(0, 100, 50.0);
-        let cpu = |first, last: Sample| container_usage(first, &last).map(|u| (u.window_ms, u.cpu));
+        let cpu =
+            |first, last: Sample| container_usage(first, &last).map(|u| (u.window_ms, u.cpu_cores));
         assert_eq!(
             cpu(Some(&first), sample(105, 125, 10.0)),
             Some((20_000, 0.5))

@@ -22,7 +22,7 @@ pub(super) struct Client<'a> {
 }
 
 /// The audit ID of a request: the value of its `Audit-Id` header, or a new one.
-pub(super) fn id(headers: &HeaderMap) -> HeaderValue {
+pub(super) fn audit_id_or_new(headers: &HeaderMap) -> HeaderValue {
     let sent_id = headers.get(AUDIT_ID).filter(|id| !id.is_empty()).cloned();
     let mut id = sent_id.unwrap_or_else(|| {
         let id = crate::uid::random();
@@ -35,7 +35,7 @@ pub(super) fn id(headers: &HeaderMap) -> HeaderValue {
 
 impl Router {
     /// Begins the audit of a request; `None` if it is not logged.
-    pub(super) fn audit(
+    pub(super) fn begin_audit(
         &self,
         client: &Client<'_>,
         user: Option<&UserInfo>,
@@ -46,7 +46,7 @@ impl Router {
         let auditor = self.dispatcher.auditor.as_ref()?;
         let verb = match path {
             Some(path) => Cow::Borrowed(path.verb(req.method(), query)),
-            None => authorizer::path_verb(req.method()).into(),
+            None => authorizer::non_resource_verb(req.method()).into(),
         };
         let selector = query.get("fieldSelector");
         let selected_name = path.and_then(|p| p.selected_name(&verb, selector));
@@ -70,7 +70,7 @@ impl Router {
             source_ips: source_ips(req.headers(), client.connection.address),
             user_agent: user_agent(req.headers()),
             object: path.map(|p| ObjectReference::new(&attributes, &p.version)),
-            received: auditor.now(),
+            received_at: auditor.now(),
         })
     }
 }

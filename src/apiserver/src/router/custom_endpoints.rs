@@ -9,22 +9,22 @@ use kontiki_api::{ApiError, Reason, UserInfo};
 use percent_encoding::percent_decode_str;
 
 use crate::body::Body;
-use crate::endpoints::{Content, EndpointRequest, Endpoints};
-use crate::flowcontrol::RequestAdmission;
+use crate::custom_endpoints::{Content, EndpointRequest, Endpoints};
+use crate::flowcontrol::FlowControlRequest;
 use crate::request::Query;
 use crate::respond;
 
 /// The maximum size of a request body.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Serves a request. `path` is the part after [`crate::endpoints::ENDPOINTS_PATH`].
-pub(super) async fn answer(
+/// Serves a request. `path` is the part after [`crate::custom_endpoints::ENDPOINTS_PATH`].
+pub(super) async fn serve(
     endpoints: &dyn Endpoints,
     user: UserInfo,
     path: &str,
     query: &Query,
     req: Request<Incoming>,
-    admission: &RequestAdmission,
+    flow_request: &FlowControlRequest,
 ) -> Response<Body> {
     let method = req.method().clone();
     let body = match Limited::new(req.into_body(), BODY_BYTES_MAX)
@@ -38,10 +38,10 @@ pub(super) async fn answer(
         }
         Err(e) => return respond::api_error(&ApiError::bad_request(e.to_string())),
     };
-    if let Err(e) = admission.start().await {
+    if let Err(e) = flow_request.wait_for_seats().await {
         return respond::api_error(&e);
     }
-    let call = EndpointRequest {
+    let request = EndpointRequest {
         method,
         path: percent_decode_str(path).decode_utf8_lossy().into_owned(),
         query: query.pairs().to_vec(),
@@ -49,15 +49,15 @@ pub(super) async fn answer(
         groups: user.groups,
         body,
     };
-    match endpoints.answer(call).await {
-        Ok(answer) => {
-            let body = match answer.content {
-                Content::Whole(bytes) => Body::from(bytes),
+    match endpoints.handle(request).await {
+        Ok(response) => {
+            let body = match response.content {
+                Content::Full(bytes) => Body::from(bytes),
                 Content::Stream(chunks) => {
                     Body::Stream(BodyExt::boxed(StreamBody::new(chunks.map_ok(Frame::data))))
                 }
             };
-            respond::with_content_type(answer.status, answer.content_type, body)
+            respond::with_content_type(response.status, response.content_type, body)
         }
         Err(e) => respond::api_error(&e),
     }

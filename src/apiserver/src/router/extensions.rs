@@ -16,7 +16,7 @@ const OPENAPI: &str = "/openapi/v3";
 
 impl Router {
     /// The extension server that has the document at this path.
-    pub(super) fn extension(&self, path: &str) -> Option<Arc<ApiService>> {
+    pub(super) fn extension_for_document(&self, path: &str) -> Option<Arc<ApiService>> {
         let path = path.strip_prefix(OPENAPI).unwrap_or(path);
         let mut parts = path.trim_matches('/').split('/');
         let (Some("apis"), Some(group), Some(version), None) =
@@ -38,9 +38,9 @@ impl Router {
         let reader = openapi_user();
         let is_openapi = req.uri().path().starts_with(OPENAPI);
         let user = if is_openapi { &reader } else { user };
-        let answer = self.dispatcher.aggregator.forward(service, user, req);
-        let answer = tokio::time::timeout(DISCOVERY_TIME_MAX, answer).await;
-        answer.unwrap_or_else(|_| {
+        let response = self.dispatcher.aggregator.forward(service, user, req);
+        let response = tokio::time::timeout(DISCOVERY_TIME_MAX, response).await;
+        response.unwrap_or_else(|_| {
             let why = format!("the request to {} timed out", service.name);
             respond::api_error(&ApiError::new(Reason::ServiceUnavailable, why))
         })

@@ -16,7 +16,8 @@ use crate::respond::{self, ResponseFormat};
 use crate::{health, metrics, negotiate, version};
 
 /// The media type of aggregated discovery.
-const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+const AGGREGATED_DISCOVERY_TYPE: &str =
+    "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 impl Router {
     /// Serves an authorized request.
@@ -30,7 +31,7 @@ impl Router {
         match parts[..] {
             ["healthz" | "livez" | "readyz", ..] => {
                 let engine = &self.dispatcher.engine;
-                let r = health::answer(path, query, engine, &self.health).await;
+                let r = health::serve(path, query, engine, &self.health).await;
                 return r.unwrap_or_else(respond::page_not_found);
             }
             ["metrics", ref rest @ ..] if req.method() == Method::GET => {
@@ -40,18 +41,18 @@ impl Router {
                         let kinds = engine.kinds().all().into_iter();
                         let stored = kinds.filter(|k| k.is_storage_version() && k.is_stored());
                         let counts = stored.map(|k| (k.resource, k.cache.count()));
-                        self.metrics.set_objects(counts);
-                        metrics::process::add_to(self.metrics.all.encode())
+                        self.metrics.set_object_counts(counts);
+                        metrics::process::append_process_metrics(self.metrics.registry.encode())
                     }
                     ["slis"] => health::sli_metrics(engine, &self.health).await,
                     _ => return respond::page_not_found(),
                 };
                 let accept = req.headers().get(ACCEPT).and_then(|a| a.to_str().ok());
-                let (content_type, body) = metrics::exposition(text, accept);
+                let (content_type, body) = metrics::encode_for_accept_header(text, accept);
                 return respond::with_content_type(StatusCode::OK, content_type, body);
             }
             ["openapi", "v2" | "v3", ..] => {
-                return self.answer_openapi(path, query, req.headers()).await;
+                return self.serve_openapi(path, query, req.headers()).await;
             }
             ["debug", "api_priority_and_fairness", table] => {
                 let dump = self.flow_control.dump(table, query, self.clock.now());
@@ -65,7 +66,11 @@ impl Router {
             ["version"] => return respond::json_value(StatusCode::OK, &version::info()),
             ["statusz"] => {
                 let accept = req.headers().get(ACCEPT).and_then(|a| a.to_str().ok());
-                return statusz::page(accept.unwrap_or_default(), self.started, self.clock.now());
+                return statusz::page(
+                    accept.unwrap_or_default(),
+                    self.started_at,
+                    self.clock.now(),
+                );
             }
             [""] => {
                 let mut paths = vec![
@@ -109,11 +114,11 @@ impl Router {
                 .insert(ALLOW, HeaderValue::from_static("GET"));
             return r;
         }
-        self.answer_discovery(&parts, req.headers())
+        self.serve_discovery(&parts, req.headers())
     }
 
     /// Serves an OpenAPI document. It is generated outside of the async runtime, because that can be slow.
-    async fn answer_openapi(
+    async fn serve_openapi(
         &self,
         path: &str,
         query: &Query,
@@ -121,7 +126,7 @@ impl Router {
     ) -> Response<Body> {
         let (openapi, engine) = (self.openapi.clone(), self.dispatcher.engine.clone());
         let (path, query, headers) = (path.to_owned(), query.clone(), headers.clone());
-        let answer = tokio::task::spawn_blocking(move || {
+        let response = tokio::task::spawn_blocking(move || {
             let kinds = engine.kinds();
             match path.trim_end_matches('/') {
                 "/openapi/v2" => openapi.v2(kinds, &headers),
@@ -132,12 +137,12 @@ impl Router {
                 },
             }
         });
-        answer
+        response
             .await
             .unwrap_or_else(|e| respond::api_error(&ApiError::internal(e)))
     }
 
-    fn answer_discovery(&self, parts: &[&str], headers: &HeaderMap) -> Response<Body> {
+    fn serve_discovery(&self, parts: &[&str], headers: &HeaderMap) -> Response<Body> {
         let accept = headers
             .get(ACCEPT)
             .and_then(|accepted| accepted.to_str().ok())
@@ -145,11 +150,14 @@ impl Router {
         let is_root = matches!(parts, ["api"] | ["apis"]);
         let compact = accept.replace(' ', "");
         let discovery = self.discovery();
-        if is_root && compact.contains(AGGREGATED) {
+        if is_root && compact.contains(AGGREGATED_DISCOVERY_TYPE) {
             let v = discovery.aggregated(parts == ["api"]);
             let mut response = respond::json_value(StatusCode::OK, v);
             let response_headers = response.headers_mut();
-            response_headers.insert(CONTENT_TYPE, HeaderValue::from_static(AGGREGATED));
+            response_headers.insert(
+                CONTENT_TYPE,
+                HeaderValue::from_static(AGGREGATED_DISCOVERY_TYPE),
+            );
             response_headers.insert(VARY, HeaderValue::from_static("Accept"));
             response_headers.insert(CACHE_CONTROL, HeaderValue::from_static("public"));
             let etag = format!("\"{:016X}\"", fingerprint(v));
@@ -207,7 +215,7 @@ impl Router {
             "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": algorithms,
         });
-        cached(respond::with_content_type(
+        with_cache_control(respond::with_content_type(
             StatusCode::OK,
             "application/json",
             v.to_string(),
@@ -229,7 +237,7 @@ impl Router {
             return respond::api_error(&e);
         }
         let keys = self.dispatcher.tokens.jwks().to_string();
-        cached(respond::with_content_type(
+        with_cache_control(respond::with_content_type(
             StatusCode::OK,
             "application/jwk-set+json",
             keys,
@@ -238,7 +246,7 @@ impl Router {
 }
 
 /// Lets clients cache an OpenID discovery response for an hour.
-fn cached(mut response: Response<Body>) -> Response<Body> {
+fn with_cache_control(mut response: Response<Body>) -> Response<Body> {
     let value = HeaderValue::from_static("public, max-age=3600");
     response.headers_mut().insert(CACHE_CONTROL, value);
     response

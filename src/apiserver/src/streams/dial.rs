@@ -18,7 +18,7 @@ use crate::tunnels::{Tunnel, Tunnels};
 /// The timeout for connecting, including the TLS handshake.
 const DIAL_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long the first route is tried before the second one starts as well.
-const HEAD_START: Duration = Duration::from_millis(300);
+const FALLBACK_DELAY: Duration = Duration::from_millis(300);
 
 /// The route of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ enum Route {
 }
 
 /// The prefix of the message of a failed connection.
-pub(super) const FAILED: &str = "error dialing backend: ";
+pub(super) const DIAL_ERROR_PREFIX: &str = "error dialing backend: ";
 
 type ConnectResult = Result<Box<dyn Stream>, String>;
 
@@ -38,11 +38,11 @@ pub(super) async fn dial(
     upstream: &Upstream,
 ) -> Result<Box<dyn Stream>, ApiError> {
     let failed = |e: &dyn Display| {
-        let why = format!("{FAILED}dial tcp {}: {e}", upstream.authority());
+        let why = format!("{DIAL_ERROR_PREFIX}dial tcp {}: {e}", upstream.authority());
         ApiError::internal(why)
     };
     let connect = async {
-        let stream = reach(&proxy.tunnels, proxy.tunnels_only, upstream).await;
+        let stream = dial_best_route(&proxy.tunnels, proxy.tunnels_only, upstream).await;
         let stream = stream.map_err(|e| failed(&e))?;
         if !upstream.tls {
             return Ok(stream);
@@ -50,7 +50,7 @@ pub(super) async fn dial(
         // A kubelet's certificate is checked against the node name, because the node itself reports its address.
         let (connector, name) = match upstream.backend {
             Backend::Kubelet => (proxy.connectors.kubelets.as_ref(), &upstream.node),
-            Backend::Node | Backend::Pod => (Some(&proxy.connectors.others), &upstream.host),
+            Backend::Node | Backend::Pod => (Some(&proxy.connectors.unverified), &upstream.host),
         };
         let Some(connector) = connector else {
             return Err(ApiError::new(
@@ -85,35 +85,41 @@ impl EndpointDialer for PodDialer {
             forwards_query: false,
             tls: false,
         };
-        reach(&self.tunnels, self.tunnels_only, &pod).await
+        dial_best_route(&self.tunnels, self.tunnels_only, &pod).await
     }
 }
 
-async fn reach(tunnels: &Tunnels, tunnels_only: bool, upstream: &Upstream) -> ConnectResult {
+async fn dial_best_route(
+    tunnels: &Tunnels,
+    tunnels_only: bool,
+    upstream: &Upstream,
+) -> ConnectResult {
     let Some(tunnel) = tunnels.newest_for_node(&upstream.node) else {
-        return directly(upstream).await;
+        return dial_direct(upstream).await;
     };
     // A master may have no route to pods, and its default route would lead elsewhere.
     if upstream.backend == Backend::Pod || tunnels_only {
-        return through(&tunnel, upstream).await;
+        return dial_via_tunnel(&tunnel, upstream).await;
     }
     // Once the tunnel has connected before the direct route, it is tried first for this node.
     if tunnel.is_preferred() {
-        let routes = (Route::Tunnel, through(&tunnel, upstream));
-        return first(routes, (Route::Direct, directly(upstream))).await.1;
+        let routes = (Route::Tunnel, dial_via_tunnel(&tunnel, upstream));
+        return race_routes(routes, (Route::Direct, dial_direct(upstream)))
+            .await
+            .1;
     }
-    let (route, reached) = first(
-        (Route::Direct, directly(upstream)),
-        (Route::Tunnel, through(&tunnel, upstream)),
+    let (route, result) = race_routes(
+        (Route::Direct, dial_direct(upstream)),
+        (Route::Tunnel, dial_via_tunnel(&tunnel, upstream)),
     )
     .await;
-    if route == Route::Tunnel && reached.is_ok() {
+    if route == Route::Tunnel && result.is_ok() {
         tunnel.set_preferred();
     }
-    reached
+    result
 }
 
-async fn directly(upstream: &Upstream) -> ConnectResult {
+async fn dial_direct(upstream: &Upstream) -> ConnectResult {
     let found = tokio::net::lookup_host((upstream.host.as_str(), upstream.port)).await;
     let mut addresses: Vec<SocketAddr> = found.map_err(|e| e.to_string())?.collect();
     if upstream.backend != Backend::Kubelet {
@@ -137,26 +143,26 @@ fn is_remote(ip: IpAddr) -> bool {
     };
     let ip = ip.to_canonical();
     let is_local = is_local || ip.is_loopback() || ip.is_unspecified() || ip.is_multicast();
-    !is_local && !metadata_services::has(ip)
+    !is_local && !metadata_services::contains(ip)
 }
 
-async fn through(tunnel: &Arc<Tunnel>, upstream: &Upstream) -> ConnectResult {
+async fn dial_via_tunnel(tunnel: &Arc<Tunnel>, upstream: &Upstream) -> ConnectResult {
     let stream = tunnel.dial(&upstream.host, upstream.port).await;
     stream
         .map(|s| Box::new(s) as Box<dyn Stream>)
-        .map_err(|e| kontiki_base::chain(&e))
+        .map_err(|e| kontiki_base::error_chain(&e))
 }
 
 /// Tries the first route, and the second one if the first fails or takes long. The first connection wins; if both fail, the error is
 /// that of the first route.
-async fn first<T>(
+async fn race_routes<T>(
     preferred: (Route, impl Future<Output = Result<T, String>>),
     fallback: (Route, impl Future<Output = Result<T, String>>),
 ) -> (Route, Result<T, String>) {
     let (mut preferred_dial, mut fallback_dial) =
         (std::pin::pin!(preferred.1), std::pin::pin!(fallback.1));
     // `.0` of each parameter is its route, which is returned with the result.
-    let early = tokio::time::timeout(HEAD_START, preferred_dial.as_mut()).await;
+    let early = tokio::time::timeout(FALLBACK_DELAY, preferred_dial.as_mut()).await;
     match early {
         Ok(Ok(stream)) => (preferred.0, Ok(stream)),
         Ok(Err(e)) => match fallback_dial.await {
@@ -164,11 +170,11 @@ async fn first<T>(
             Err(_) => (preferred.0, Err(e)),
         },
         Err(_) => tokio::select! {
-            reached = preferred_dial.as_mut() => match reached {
+            result = preferred_dial.as_mut() => match result {
                 Ok(stream) => (preferred.0, Ok(stream)),
                 Err(e) => (fallback.0, fallback_dial.await.map_err(|_| e)),
             },
-            reached = fallback_dial.as_mut() => match reached {
+            result = fallback_dial.as_mut() => match result {
                 Ok(stream) => (fallback.0, Ok(stream)),
                 Err(_) => (preferred.0, preferred_dial.await),
             },
@@ -199,34 +205,34 @@ mod tests {
         }
     }
 
-    type Answer = Result<&'static str, String>;
+    type FakeDialResult = Result<&'static str, String>;
 
-    async fn late(answer: Answer) -> Answer {
-        tokio::time::sleep(HEAD_START * 2).await;
-        answer
+    async fn delayed(result: FakeDialResult) -> FakeDialResult {
+        tokio::time::sleep(FALLBACK_DELAY * 2).await;
+        result
     }
 
     #[tokio::test]
     async fn the_first_connection_wins() {
         let fails = || Err("no route".to_owned());
         let (a, b) = (|f| (Route::Direct, f), |f| (Route::Tunnel, f));
-        let route = first(a(ready(Ok("a"))), b(ready(Ok("b")))).await;
+        let route = race_routes(a(ready(Ok("a"))), b(ready(Ok("b")))).await;
         assert_eq!(route, (Route::Direct, Ok("a")));
-        let route = first(a(ready(fails())), b(ready(Ok("b")))).await;
+        let route = race_routes(a(ready(fails())), b(ready(Ok("b")))).await;
         assert_eq!(route, (Route::Tunnel, Ok("b")));
-        let route = first((Route::Direct, pending()), (Route::Tunnel, ready(Ok("b")))).await;
+        let route = race_routes((Route::Direct, pending()), (Route::Tunnel, ready(Ok("b")))).await;
         assert_eq!(route, (Route::Tunnel, Ok("b")));
-        let route = first(
-            (Route::Direct, late(Ok("a"))),
+        let route = race_routes(
+            (Route::Direct, delayed(Ok("a"))),
             (Route::Tunnel, ready(fails())),
         )
         .await;
         assert_eq!(route, (Route::Direct, Ok("a")));
-        let route = first(
-            (Route::Direct, late(fails())),
-            (Route::Tunnel, pending::<Answer>()),
+        let route = race_routes(
+            (Route::Direct, delayed(fails())),
+            (Route::Tunnel, pending::<FakeDialResult>()),
         );
-        let never = tokio::time::timeout(HEAD_START * 3, route).await;
+        let never = tokio::time::timeout(FALLBACK_DELAY * 3, route).await;
         assert!(never.is_err(), "the other route may still succeed");
     }
 }

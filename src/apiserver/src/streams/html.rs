@@ -1,11 +1,11 @@
 //! Rewrites the links of an HTML page chunk by chunk, for the `proxy` subresources. All other bytes stay the same. No I/O.
 
-use super::pages::LinkRewriter;
+use super::link_rewriter::LinkRewriter;
 
 /// The maximum length of a tag whose links are rewritten.
 const TAG_BYTES_MAX: usize = 64 << 10;
 /// The attributes that hold a URL, by their elements.
-const URLS: [(&str, &[&str]); 28] = [
+const URL_ATTRIBUTES: [(&str, &[&str]); 28] = [
     ("a", &["href"]),
     ("applet", &["codebase"]),
     ("area", &["href"]),
@@ -36,7 +36,7 @@ const URLS: [(&str, &[&str]); 28] = [
     ("image", &["href"]),
 ];
 /// Raw text elements, each with its closing tag.
-const TEXTS: [(&str, &str); 4] = [
+const RAW_TEXT_ELEMENTS: [(&str, &str); 4] = [
     ("script", "</script"),
     ("style", "</style"),
     ("textarea", "</textarea"),
@@ -49,23 +49,23 @@ const COMMENT_END: &str = "-->";
 pub(super) struct HtmlRewriter {
     links: LinkRewriter,
     /// Buffered bytes that need the next chunk: an incomplete tag, or a possible end of raw text.
-    held: Vec<u8>,
+    buffered: Vec<u8>,
     /// The delimiter that ends the current raw text or comment, in which tags are not parsed.
-    text_until: Option<&'static str>,
+    raw_text_end: Option<&'static str>,
 }
 
 impl HtmlRewriter {
     pub(super) fn new(links: LinkRewriter) -> HtmlRewriter {
         HtmlRewriter {
             links,
-            held: Vec::new(),
-            text_until: None,
+            buffered: Vec::new(),
+            raw_text_end: None,
         }
     }
 
     /// Adds a chunk, and writes the bytes that need no further input.
     pub(super) fn push(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
-        let mut input = std::mem::take(&mut self.held);
+        let mut input = std::mem::take(&mut self.buffered);
         input.extend_from_slice(chunk);
         let mut rest = &input[..];
         while !rest.is_empty() {
@@ -75,23 +75,23 @@ impl HtmlRewriter {
                 break;
             }
         }
-        self.held = rest.to_vec();
+        self.buffered = rest.to_vec();
     }
 
     /// Writes the remaining bytes.
     pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
-        out.append(&mut self.held);
+        out.append(&mut self.buffered);
     }
 
     /// Writes the first part of `rest`. Returns its length, and whether the rest can be processed without another chunk.
     fn step(&mut self, rest: &[u8], out: &mut Vec<u8>) -> (usize, bool) {
         let mut copy = |n: usize| out.extend_from_slice(&rest[..n]);
-        if let Some(end) = self.text_until {
+        if let Some(end) = self.raw_text_end {
             let found = position(rest, end);
             let n = found.unwrap_or_else(|| rest.len().saturating_sub(end.len() - 1));
             copy(n);
             if found.is_some() {
-                self.text_until = None;
+                self.raw_text_end = None;
             }
             return (n, found.is_some());
         }
@@ -109,7 +109,7 @@ impl HtmlRewriter {
         if rest.starts_with(COMMENT) {
             // The end of a comment may share the dashes of its beginning, as in `<!-->`.
             copy(2);
-            self.text_until = Some(COMMENT_END);
+            self.raw_text_end = Some(COMMENT_END);
             return (2, true);
         }
         if !rest[1].is_ascii_alphabetic() {
@@ -118,7 +118,7 @@ impl HtmlRewriter {
         }
         match tag_end(rest) {
             Some(end) => {
-                self.tag(&rest[..end], out);
+                self.rewrite_tag(&rest[..end], out);
                 (end, true)
             }
             None if rest.len() > TAG_BYTES_MAX => {
@@ -130,15 +130,15 @@ impl HtmlRewriter {
     }
 
     /// Writes a whole tag.
-    fn tag(&mut self, tag: &[u8], out: &mut Vec<u8>) {
+    fn rewrite_tag(&mut self, tag: &[u8], out: &mut Vec<u8>) {
         let Ok(text) = std::str::from_utf8(tag) else {
             return out.extend_from_slice(tag);
         };
         let name_end = text[1..].find(|c: char| c.is_ascii_whitespace() || matches!(c, '/' | '>'));
         let name = text[1..=name_end.unwrap_or(text.len() - 2)].to_ascii_lowercase();
-        let raw_text = TEXTS.iter().find(|(n, _)| *n == name);
-        self.text_until = raw_text.map(|(_, end)| *end);
-        let urls = URLS.iter().find(|(n, _)| *n == name);
+        let raw_text = RAW_TEXT_ELEMENTS.iter().find(|(n, _)| *n == name);
+        self.raw_text_end = raw_text.map(|(_, end)| *end);
+        let urls = URL_ATTRIBUTES.iter().find(|(n, _)| *n == name);
         let Some((_, urls)) = urls else {
             return out.extend_from_slice(tag);
         };
@@ -146,7 +146,7 @@ impl HtmlRewriter {
         for (attribute, value) in attributes(text, 1 + name.len()) {
             let holds_url = urls.iter().any(|u| attribute.eq_ignore_ascii_case(u));
             let link = &text[value.clone()];
-            if let Some(proxied) = holds_url.then(|| self.links.rewritten(link)).flatten() {
+            if let Some(proxied) = holds_url.then(|| self.links.rewrite_link(link)).flatten() {
                 out.extend_from_slice(&tag[written..value.start]);
                 out.extend_from_slice(proxied.as_bytes());
                 written = value.end;
@@ -230,17 +230,21 @@ mod tests {
         "<p href=\"/no\"><img src=\"/p/i\" longdesc=\"/p/l\"/><br/><!--><a href=\"/p/z\">"
     );
 
-    fn passed(page: &[u8], piece: usize) -> Vec<u8> {
-        let (mut html, mut out) = (HtmlRewriter::new(LinkRewriter::under("/p")), Vec::new());
-        page.chunks(piece).for_each(|c| html.push(c, &mut out));
+    fn rewrite_in_chunks(page: &[u8], chunk_bytes: usize) -> Vec<u8> {
+        let (mut html, mut out) = (
+            HtmlRewriter::new(LinkRewriter::with_prefix("/p")),
+            Vec::new(),
+        );
+        page.chunks(chunk_bytes)
+            .for_each(|c| html.push(c, &mut out));
         html.finish(&mut out);
         out
     }
 
     #[test]
-    fn links_are_found_wherever_the_page_is_cut() {
+    fn links_are_rewritten_with_any_chunk_size() {
         for piece in 1..=PAGE.len() {
-            let out = passed(PAGE.as_bytes(), piece);
+            let out = rewrite_in_chunks(PAGE.as_bytes(), piece);
             assert_eq!(
                 String::from_utf8_lossy(&out),
                 REWRITTEN,
@@ -250,8 +254,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_page_passes_as_it_is() {
-        for odd in [
+    fn malformed_html_is_passed_through_unchanged() {
+        for malformed in [
             &b"<"[..],
             b"<a",
             b"<a href=",
@@ -261,9 +265,9 @@ mod tests {
             b"<!-",
             b"<>",
         ] {
-            assert_eq!(passed(odd, 3), odd, "{odd:?}");
+            assert_eq!(rewrite_in_chunks(malformed, 3), malformed, "{malformed:?}");
         }
         let endless = [b"<a x=\"", &vec![b'x'; 2 * TAG_BYTES_MAX][..]].concat();
-        assert_eq!(passed(&endless, 4096), endless);
+        assert_eq!(rewrite_in_chunks(&endless, 4096), endless);
     }
 }

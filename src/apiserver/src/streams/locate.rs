@@ -38,7 +38,8 @@ pub(crate) async fn locate(
     query: &Query,
 ) -> Result<Upstream, ApiError> {
     let (scheme, name, requested_port) = match path.subresource.as_str() {
-        "proxy" => split_name(&path.name).ok_or_else(|| invalid(kind, &path.name))?,
+        "proxy" => split_scheme_name_port(&path.name)
+            .ok_or_else(|| invalid_target_error(kind, &path.name))?,
         _ => ("", path.name.as_str(), ""),
     };
     let target = Target {
@@ -47,14 +48,14 @@ pub(crate) async fn locate(
         name,
     };
     let stored = engine.get(target, None).await?.decode();
-    let rest = if path.rest.is_empty() {
+    let rest = if path.trailing_path.is_empty() {
         "/"
     } else {
-        path.rest.as_str()
+        path.trailing_path.as_str()
     };
     match (path.resource.as_str(), path.subresource.as_str()) {
         ("nodes", _) => {
-            let (host, port) = kubelet(&stored)?;
+            let (host, port) = kubelet_address(&stored)?;
             let is_kubelet = requested_port.is_empty() || requested_port == port.to_string();
             let (backend, port) = if is_kubelet {
                 (Backend::Kubelet, port)
@@ -103,12 +104,12 @@ pub(crate) async fn locate(
                 tls: scheme == "https",
             })
         }
-        (_, subresource) => pod_stream(engine, &stored, subresource, query),
+        (_, subresource) => kubelet_upstream_for_pod(engine, &stored, subresource, query),
     }
 }
 
 /// Splits the `scheme:name:port` of proxies. `None` for other schemes, a missing name or more parts.
-fn split_name(name: &str) -> Option<(&str, &str, &str)> {
+fn split_scheme_name_port(name: &str) -> Option<(&str, &str, &str)> {
     let parts: Vec<&str> = name.split(':').collect();
     let split = match parts[..] {
         [name] => ("", name, ""),
@@ -121,14 +122,14 @@ fn split_name(name: &str) -> Option<(&str, &str, &str)> {
 }
 
 /// The error for an invalid name, scheme or port.
-fn invalid(kind: &Kind, name: &str) -> ApiError {
+fn invalid_target_error(kind: &Kind, name: &str) -> ApiError {
     let kind = kind.resource.kind.to_lowercase();
     ApiError::bad_request(format!("invalid {kind} request {name:?}"))
 }
 
 fn port_number(kind: &Kind, name: &str, port: &str) -> Result<u16, ApiError> {
     match port.parse() {
-        Ok(0) | Err(_) => Err(invalid(kind, name)),
+        Ok(0) | Err(_) => Err(invalid_target_error(kind, name)),
         Ok(port) => Ok(port),
     }
 }
@@ -143,7 +144,7 @@ fn first_port(pod: &Value) -> Option<u16> {
 }
 
 /// Address and port of a node's kubelet.
-pub(crate) fn kubelet(node: &Value) -> Result<(String, u16), ApiError> {
+pub(crate) fn kubelet_address(node: &Value) -> Result<(String, u16), ApiError> {
     let addresses = object::list(node, &["status", "addresses"]);
     let address_of_type = |t: &&str| {
         addresses
@@ -174,7 +175,7 @@ pub(crate) fn kubelet(node: &Value) -> Result<(String, u16), ApiError> {
 }
 
 /// The kubelet of the pod's node, for logs, exec, attach and port-forward.
-fn pod_stream(
+fn kubelet_upstream_for_pod(
     engine: &Engine,
     pod: &Value,
     subresource: &str,
@@ -185,7 +186,7 @@ fn pod_stream(
     let container = if subresource == "portforward" {
         String::new()
     } else {
-        container(pod, query, subresource)?
+        select_container(pod, query, subresource)?
     };
     if node_name.is_empty() {
         if subresource == "log" {
@@ -199,7 +200,7 @@ fn pod_stream(
     }
     let node = ObjectReader::get(engine, "", "nodes", "", node_name)
         .ok_or_else(|| ApiError::not_found(catalogue::known::nodes(), node_name))?;
-    let (host, port) = kubelet(&node)?;
+    let (host, port) = kubelet_address(&node)?;
     let flag = |from: &str, to: &str| {
         if query.flag(from) {
             format!("{to}=1&")
@@ -255,7 +256,7 @@ fn pod_stream(
 }
 
 /// The container that the request names, or the only one.
-fn container(pod: &Value, query: &Query, subresource: &str) -> Result<String, ApiError> {
+fn select_container(pod: &Value, query: &Query, subresource: &str) -> Result<String, ApiError> {
     let name = object::name(pod);
     let names = |key: &str| -> Vec<String> {
         object::list(pod, &["spec", key])
@@ -318,11 +319,14 @@ mod tests {
 
     #[test]
     fn proxy_names_have_scheme_and_port() {
-        assert_eq!(split_name("a"), Some(("", "a", "")));
-        assert_eq!(split_name("a:80"), Some(("", "a", "80")));
-        assert_eq!(split_name("https:a:http"), Some(("https", "a", "http")));
+        assert_eq!(split_scheme_name_port("a"), Some(("", "a", "")));
+        assert_eq!(split_scheme_name_port("a:80"), Some(("", "a", "80")));
+        assert_eq!(
+            split_scheme_name_port("https:a:http"),
+            Some(("https", "a", "http"))
+        );
         for invalid in ["", ":80", "ftp:a:80", "https:a:80:x"] {
-            assert_eq!(split_name(invalid), None, "{invalid}");
+            assert_eq!(split_scheme_name_port(invalid), None, "{invalid}");
         }
         assert_eq!(escape("a b&c"), "a%20b%26c");
     }

@@ -37,7 +37,7 @@ pub(super) fn is_websocket(headers: &HeaderMap) -> bool {
 }
 
 /// The first supported subprotocol, and whether its messages are text; `None` if the client offers none.
-fn protocol(headers: &HeaderMap) -> Result<Option<(&'static str, bool)>, ApiError> {
+fn select_subprotocol(headers: &HeaderMap) -> Result<Option<(&'static str, bool)>, ApiError> {
     let lists = headers.get_all(SEC_WEBSOCKET_PROTOCOL).into_iter();
     let offered: Vec<&str> = lists
         .filter_map(|l| l.to_str().ok())
@@ -45,26 +45,26 @@ fn protocol(headers: &HeaderMap) -> Result<Option<(&'static str, bool)>, ApiErro
         .map(str::trim)
         .filter(|p| !p.is_empty())
         .collect();
-    let known = offered
+    let supported = offered
         .iter()
         .find_map(|o| PROTOCOLS.into_iter().find(|(name, _)| name == o));
-    if known.is_none() && !offered.is_empty() {
+    if supported.is_none() && !offered.is_empty() {
         let why = format!(
             "none of the subprotocols is supported for logs: {}",
             offered.join(", ")
         );
         return Err(ApiError::bad_request(why));
     }
-    Ok(known)
+    Ok(supported)
 }
 
 /// Serves a log request over WebSocket. Errors of the kubelet are forwarded.
-pub(super) async fn answer(
+pub(super) async fn serve(
     proxy: &StreamProxy,
     upstream: Upstream,
     mut req: Request<Incoming>,
 ) -> Result<Response<Body>, ApiError> {
-    let protocol = protocol(req.headers())?;
+    let protocol = select_subprotocol(req.headers())?;
     let key = req.headers().get(SEC_WEBSOCKET_KEY);
     let key = key.ok_or_else(|| ApiError::bad_request("Sec-WebSocket-Key is missing"))?;
     let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()))

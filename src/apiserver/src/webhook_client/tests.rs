@@ -35,13 +35,13 @@ fn addresses_have_upstreams_defaults() {
 }
 
 /// A dialer that connects to a local server for every endpoint.
-struct LocalPods {
+struct LoopbackDialer {
     port: u16,
     dialled: Mutex<Vec<ServiceEndpoint>>,
 }
 
 #[async_trait]
-impl EndpointDialer for LocalPods {
+impl EndpointDialer for LoopbackDialer {
     async fn dial(&self, endpoint: &ServiceEndpoint) -> Result<Box<dyn Stream>, String> {
         self.dialled.lock().push(endpoint.clone());
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).await;
@@ -75,7 +75,7 @@ async fn serve(ca: &Ca, name: &str, tasks: &Tasks) -> u16 {
 }
 
 #[tokio::test]
-async fn services_are_reached_by_their_endpoints_and_known_by_their_name() {
+async fn a_service_is_dialled_at_its_endpoint_and_verified_by_its_dns_name() {
     let tasks = Tasks::default();
     let ca = Ca::create("webhooks").expect("a CA");
     let labels = json!({"kubernetes.io/service-name": "hook"});
@@ -95,7 +95,7 @@ async fn services_are_reached_by_their_endpoints_and_known_by_their_name() {
         ),
     ]);
     let service = json!({"service": {"namespace": "tools", "name": "hook", "port": 443}, "caBundle": BASE64_STANDARD.encode(ca.cert_pem())});
-    for (certified, expected) in [
+    for (certificate_name, expected) in [
         ("hook.tools.svc", Ok("hook.tools.svc:443")),
         (
             "hook.tools",
@@ -104,18 +104,18 @@ async fn services_are_reached_by_their_endpoints_and_known_by_their_name() {
             ),
         ),
     ] {
-        let pods = Arc::new(LocalPods {
-            port: serve(&ca, certified, &tasks).await,
+        let dialer = Arc::new(LoopbackDialer {
+            port: serve(&ca, certificate_name, &tasks).await,
             dialled: Mutex::default(),
         });
         let client = WebhookClient {
-            pods: pods.clone(),
+            dialer: dialer.clone(),
             tasks: tasks.clone(),
             metrics: WebhookMetrics::new(&Metrics::default()),
         };
         let endpoint = Endpoint::new(&service);
         let post = async || {
-            let post = Post {
+            let post = WebhookPost {
                 body: Bytes::from_static(b"{}"),
                 timeout: Duration::from_secs(10),
                 response_bytes_max: 1024,
@@ -136,6 +136,6 @@ async fn services_are_reached_by_their_endpoints_and_known_by_their_name() {
             // The connection is used again.
             post().await.expect("an answer");
         }
-        assert_eq!(*pods.dialled.lock(), [pod]);
+        assert_eq!(*dialer.dialled.lock(), [pod]);
     }
 }

@@ -10,19 +10,19 @@ use kontiki_apiserver::{AuditConfig, AuditLogConfig, AuditPolicy};
 use kontiki_reconcile::ListParams;
 use serde_json::{Value, json};
 
-use super::webhooks::Webhooks;
-use super::{CONFIGMAPS, Cluster, DEADLINE, configmap, start, start_configured};
+use super::webhooks::FakeWebhookServer;
+use super::{CONFIGMAPS, Cluster, DEADLINE, configmap, start_apiserver, start_configured};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
-struct Log {
+struct AuditedCluster {
     cluster: Cluster,
     path: PathBuf,
     _dir: tempfile::TempDir,
 }
 
-impl Log {
-    async fn start(policy: &str) -> Log {
+impl AuditedCluster {
+    async fn start(policy: &str) -> AuditedCluster {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("audit.log");
         let audit = AuditConfig {
@@ -35,7 +35,7 @@ impl Log {
             },
         };
         let store = std::sync::Arc::new(kontiki_raft::memory());
-        Log {
+        AuditedCluster {
             cluster: start_configured(store, |config| config.audit = Some(audit)).await,
             path,
             _dir: dir,
@@ -50,7 +50,7 @@ impl Log {
     }
 
     /// Waits for an event.
-    async fn event(&self, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
+    async fn wait_for_event(&self, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         let deadline = tokio::time::Instant::now() + DEADLINE;
         loop {
             if let Some(event) = self.events().into_iter().find(&predicate) {
@@ -66,18 +66,18 @@ impl Log {
     }
 
     /// The last event of a request.
-    async fn end_of(&self, verb: &str, uri: &str) -> Value {
+    async fn wait_for_completion_event(&self, verb: &str, uri: &str) -> Value {
         let is_end = |e: &Value| {
             (&e["verb"], &e["requestURI"], &e["stage"])
                 == (&json!(verb), &json!(uri), &json!("ResponseComplete"))
         };
-        self.event(uri, is_end).await
+        self.wait_for_event(uri, is_end).await
     }
 }
 
 #[tokio::test]
-async fn requests_are_logged_as_the_policy_wants() {
-    let log = Log::start(
+async fn requests_are_logged_at_the_level_of_the_policy() {
+    let log = AuditedCluster::start(
         r#"
 apiVersion: audit.k8s.io/v1
 kind: Policy
@@ -93,8 +93,11 @@ rules:
     .await;
     let c = &log.cluster;
     let secret = json!({"metadata": {"name": "s"}, "stringData": {"password": "hidden"}});
-    assert_eq!(c.request(Method::POST, SECRETS, secret).await.status, 201);
-    let event = log.end_of("create", SECRETS).await;
+    assert_eq!(
+        c.send_as_admin(Method::POST, SECRETS, secret).await.status,
+        201
+    );
+    let event = log.wait_for_completion_event("create", SECRETS).await;
     assert_eq!(event["level"], "Metadata");
     assert_eq!(event["user"]["username"], "kubernetes-admin");
     assert_eq!(event["sourceIPs"], json!(["127.0.0.1"]));
@@ -112,37 +115,39 @@ rules:
     assert!(!event.to_string().contains("hidden"), "{event}");
 
     let pretty = format!("{:#}", configmap("a"));
-    let admin = c.admin();
+    let admin = c.admin_identity();
     c.send(Some(&admin), Method::POST, CONFIGMAPS, pretty).await;
-    let event = log.end_of("create", CONFIGMAPS).await;
+    let event = log.wait_for_completion_event("create", CONFIGMAPS).await;
     assert_eq!(event["requestObject"], configmap("a"));
     let stored = &event["responseObject"]["metadata"];
     assert!(stored["uid"].is_string() && stored["managedFields"].is_null());
-    c.request(Method::GET, CONFIGMAPS, Value::Null).await;
-    let event = log.end_of("list", CONFIGMAPS).await;
+    c.send_as_admin(Method::GET, CONFIGMAPS, Value::Null).await;
+    let event = log.wait_for_completion_event("list", CONFIGMAPS).await;
     assert_eq!(event["responseObject"]["items"][0]["metadata"], *stored);
 
     c.send(None, Method::GET, "/livez", "").await;
-    let refused = c.send_as(None, Some("made-up"), Method::GET, "/version", "");
+    let refused = c.send_with_token(None, Some("made-up"), Method::GET, "/version", "");
     assert_eq!(refused.await.status, 401);
-    let event = log.end_of("get", "/version").await;
+    let event = log.wait_for_completion_event("get", "/version").await;
     assert_eq!(event["user"], json!({}));
     assert_eq!(event["responseStatus"]["reason"], "Unauthorized");
     assert!(log.events().iter().all(|e| e["requestURI"] != "/livez"));
 
     // In-process components are audited like other clients.
-    let api = &c.running.in_process;
+    let api = &c.server.in_process;
     let listed = api.list(known::nodes(), ListParams::default()).await;
     listed.expect("a list");
-    let event = log.end_of("list", "/api/v1/nodes?limit=0").await;
+    let event = log
+        .wait_for_completion_event("list", "/api/v1/nodes?limit=0")
+        .await;
     assert_eq!(event["user"]["username"], "system:apiserver");
     c.tasks.stop().await;
 }
 
 #[tokio::test]
-async fn events_have_the_id_of_the_client_and_the_impersonated_user() {
+async fn events_have_the_audit_id_header_and_the_impersonated_user() {
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}";
-    let log = Log::start(policy).await;
+    let log = AuditedCluster::start(policy).await;
     let c = &log.cluster;
     let watch = format!("{CONFIGMAPS}?watch=1&timeoutSeconds=1");
     let send = async |uri: &str, id: &'static str, user: &'static str| {
@@ -155,19 +160,19 @@ async fn events_have_the_id_of_the_client_and_the_impersonated_user() {
             user => request.header("impersonate-user", user),
         };
         let request = request.body(Full::default()).expect("a request");
-        let mut sender = c.connect(Some(&c.admin())).await;
-        let answer = sender.send_request(request).await.expect("an answer");
-        assert_eq!(answer.headers()["audit-id"], id);
-        let status = answer.status().as_u16();
-        answer.into_body().collect().await.expect("a body");
+        let mut sender = c.connect(Some(&c.admin_identity())).await;
+        let response = sender.send_request(request).await.expect("an answer");
+        assert_eq!(response.headers()["audit-id"], id);
+        let status = response.status().as_u16();
+        response.into_body().collect().await.expect("a body");
         status
     };
     assert_eq!(send(SECRETS, "one", "jane").await, 403);
     let is_event = |id, stage| move |e: &Value| e["auditID"] == id && e["stage"] == stage;
-    log.event("first event", is_event("one", "RequestReceived"))
+    log.wait_for_event("first event", is_event("one", "RequestReceived"))
         .await;
     let event = log
-        .event("last event", is_event("one", "ResponseComplete"))
+        .wait_for_event("last event", is_event("one", "ResponseComplete"))
         .await;
     assert_eq!(event["user"]["username"], "kubernetes-admin");
     assert_eq!(event["impersonatedUser"]["username"], "jane");
@@ -177,8 +182,12 @@ async fn events_have_the_id_of_the_client_and_the_impersonated_user() {
     assert_eq!(annotations["authorization.k8s.io/decision"], "forbid");
 
     assert_eq!(send(&watch, "two", "").await, 200);
-    let started = log.event("start", is_event("two", "ResponseStarted")).await;
-    let ended = log.event("end", is_event("two", "ResponseComplete")).await;
+    let started = log
+        .wait_for_event("start", is_event("two", "ResponseStarted"))
+        .await;
+    let ended = log
+        .wait_for_event("end", is_event("two", "ResponseComplete"))
+        .await;
     let time = |e: &Value| -> jiff::Timestamp {
         let text = e["stageTimestamp"].as_str().expect("a time");
         text.parse().expect("a time")
@@ -192,19 +201,21 @@ async fn events_have_the_id_of_the_client_and_the_impersonated_user() {
 async fn events_have_the_annotations_of_webhooks() {
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}";
     let (log, hooks) = (
-        Log::start(policy).await,
-        Webhooks::start(&["http/1.1"]).await,
+        AuditedCluster::start(policy).await,
+        FakeWebhookServer::start(&["http/1.1"]).await,
     );
     let c = &log.cluster;
-    let hook = |path, fields| hooks.webhook(path, "configmaps", fields);
+    let hook = |path, fields| hooks.webhook_entry(path, "configmaps", fields);
     c.configure_mutating("m", vec![hook("once", json!({}))])
         .await;
     let ignored = hook("garbage", json!({"failurePolicy": "Ignore"}));
     c.configure_validating("v", vec![hook("warn", json!({})), ignored])
         .await;
-    let created = c.request(Method::POST, CONFIGMAPS, configmap("a")).await;
+    let created = c
+        .send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
+        .await;
     assert_eq!(created.status, 201, "{:?}", created.body);
-    let event = log.end_of("create", CONFIGMAPS).await;
+    let event = log.wait_for_completion_event("create", CONFIGMAPS).await;
     let annotations = event["annotations"].as_object().expect("annotations");
     let annotations = annotations.iter().map(|(k, v)| (k.as_str(), v.as_str()));
     let annotations: Vec<_> = annotations
@@ -232,13 +243,14 @@ async fn events_have_the_annotations_of_webhooks() {
 
 #[tokio::test]
 async fn requests_are_counted_under_upstreams_names() {
-    let c = start().await;
-    c.request(Method::POST, CONFIGMAPS, configmap("a")).await;
-    c.request(Method::GET, CONFIGMAPS, Value::Null).await;
-    c.request(Method::GET, "/apis/made.up/v1/things", Value::Null)
+    let c = start_apiserver().await;
+    c.send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
         .await;
-    let answer = c.request(Method::GET, "/metrics", Value::Null).await;
-    let text = String::from_utf8(answer.body.to_vec()).expect("text");
+    c.send_as_admin(Method::GET, CONFIGMAPS, Value::Null).await;
+    c.send_as_admin(Method::GET, "/apis/made.up/v1/things", Value::Null)
+        .await;
+    let response = c.send_as_admin(Method::GET, "/metrics", Value::Null).await;
+    let text = String::from_utf8(response.body.to_vec()).expect("text");
     let resource = r#"group="",version="v1",resource="configmaps",subresource="""#;
     for line in [
         format!(
@@ -265,15 +277,20 @@ async fn requests_are_counted_under_upstreams_names() {
 #[tokio::test]
 async fn a_list_that_is_larger_than_the_queue_is_logged_without_its_objects() {
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: RequestResponse, verbs: [list]}]}";
-    let log = Log::start(policy).await;
+    let log = AuditedCluster::start(policy).await;
     let c = &log.cluster;
     for i in 0..35 {
         let mut large = configmap(&format!("c{i}"));
         large["data"]["x"] = "x".repeat(1_000_000).into();
-        assert_eq!(c.request(Method::POST, CONFIGMAPS, large).await.status, 201);
+        assert_eq!(
+            c.send_as_admin(Method::POST, CONFIGMAPS, large)
+                .await
+                .status,
+            201
+        );
     }
-    c.request(Method::GET, CONFIGMAPS, Value::Null).await;
-    let event = log.end_of("list", CONFIGMAPS).await;
+    c.send_as_admin(Method::GET, CONFIGMAPS, Value::Null).await;
+    let event = log.wait_for_completion_event("list", CONFIGMAPS).await;
     assert_eq!(event["annotations"]["audit.k8s.io/truncated"], "true");
     c.tasks.stop().await;
 }

@@ -5,7 +5,7 @@ use http_body_util::{BodyExt, Full};
 use kontiki_pki::{Identity, Profile};
 use serde_json::{Value, json};
 
-use super::{Answer, Cluster, start, start_on};
+use super::{Cluster, TestResponse, start_apiserver, start_on_store};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
@@ -20,12 +20,12 @@ impl Cluster {
     }
 
     async fn create_ok(&self, path: &str, object: Value) -> Value {
-        let a = self.request(Method::POST, path, object).await;
+        let a = self.send_as_admin(Method::POST, path, object).await;
         assert_eq!(a.status, 201, "{path}: {:?}", a.body);
         a.json()
     }
 
-    async fn bind(&self, role: &str, subject: Value) {
+    async fn bind_cluster_role(&self, role: &str, subject: Value) {
         let role =
             json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role});
         let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
@@ -39,17 +39,17 @@ fn cluster_role(name: &str, rules: Value) -> Value {
     json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": name}, "rules": rules})
 }
 
-fn user(name: &str) -> Value {
+fn user_subject(name: &str) -> Value {
     json!({"kind": "User", "name": name})
 }
 
-fn message(a: &Answer) -> String {
+fn message(a: &TestResponse) -> String {
     a.json()["message"].as_str().expect("a message").to_owned()
 }
 
 #[tokio::test]
 async fn permissions_follow_their_bindings() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let jane = c.certificate("jane", "people");
     let get = async |path: &str| c.send(Some(&jane), Method::GET, path, "").await.status;
     let rules = json!([
@@ -63,7 +63,7 @@ async fn permissions_follow_their_bindings() {
     assert_eq!(get(PODS).await, 403);
     let bindings = format!("{RBAC}/namespaces/default/rolebindings");
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": {"name": "jane"},
-        "roleRef": {"kind": "ClusterRole", "name": "reader"}, "subjects": [user("jane")]});
+        "roleRef": {"kind": "ClusterRole", "name": "reader"}, "subjects": [user_subject("jane")]});
     c.create_ok(&bindings, binding).await;
     assert_eq!(get(PODS).await, 200);
     assert_eq!(get("/api/v1/namespaces/kube-system/pods").await, 403);
@@ -79,7 +79,7 @@ async fn permissions_follow_their_bindings() {
         let review_input = json!({"verb": "list", "resource": resource, "namespace": "default"});
         json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": {"resourceAttributes": review_input}})
     };
-    let may = async |resource: &str| {
+    let access_review = async |resource: &str| {
         let path = format!("{REVIEWS}/selfsubjectaccessreviews");
         let a = c
             .send(
@@ -92,10 +92,10 @@ async fn permissions_follow_their_bindings() {
         a.json()["status"].clone()
     };
     assert_eq!(
-        may("pods").await,
+        access_review("pods").await,
         json!({"allowed": true, "reason": "RBAC: allowed by RoleBinding \"jane/default\" of ClusterRole \"reader\" to User \"jane\""})
     );
-    assert_eq!(may("services").await, json!({"allowed": false}));
+    assert_eq!(access_review("services").await, json!({"allowed": false}));
     let review_input = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview", "spec": {"namespace": "default"}});
     let path = format!("{REVIEWS}/selfsubjectrulesreviews");
     let all = c
@@ -113,15 +113,15 @@ async fn permissions_follow_their_bindings() {
     );
     assert_eq!(all["status"]["incomplete"], false);
 
-    c.request(Method::DELETE, &format!("{bindings}/jane"), Value::Null)
+    c.send_as_admin(Method::DELETE, &format!("{bindings}/jane"), Value::Null)
         .await;
     assert_eq!(get(PODS).await, 403);
     c.tasks.stop().await;
 }
 
 #[tokio::test]
-async fn updating_a_missing_object_takes_the_verb_create() {
-    let c = start().await;
+async fn updating_a_missing_object_requires_the_verb_create() {
+    let c = start_apiserver().await;
     let jane = c.certificate("jane", "people");
     let rule = |verbs: &[&str]| json!([{"apiGroups": ["", "coordination.k8s.io"], "resources": ["leases", "configmaps"], "verbs": verbs}]);
     let roles = format!("{RBAC}/clusterroles");
@@ -129,7 +129,7 @@ async fn updating_a_missing_object_takes_the_verb_create() {
         .await;
     c.create_ok(&roles, cluster_role("creates", rule(&["create"])))
         .await;
-    c.bind("changes", user("jane")).await;
+    c.bind_cluster_role("changes", user_subject("jane")).await;
 
     let lease = "/apis/coordination.k8s.io/v1/namespaces/default/leases/a";
     let put = async || {
@@ -144,23 +144,27 @@ async fn updating_a_missing_object_takes_the_verb_create() {
             .header("content-type", "application/apply-patch+yaml")
             .body(Full::new(object.to_string().into()))
             .expect("a request");
-        let answer = c.connect(Some(&jane)).await.send_request(request).await;
-        answer.expect("an answer").status().as_u16()
+        let response = c.connect(Some(&jane)).await.send_request(request).await;
+        response.expect("an answer").status().as_u16()
     };
     let refused = put().await;
     assert_eq!(refused.status, 403);
-    let words = "cannot create resource \"leases\" in API group";
-    assert!(message(&refused).contains(words), "{}", message(&refused));
+    let expected = "cannot create resource \"leases\" in API group";
+    assert!(
+        message(&refused).contains(expected),
+        "{}",
+        message(&refused)
+    );
     assert_eq!(applied().await, 403);
-    c.bind("creates", user("jane")).await;
+    c.bind_cluster_role("creates", user_subject("jane")).await;
     assert_eq!(put().await.status, 201);
     assert_eq!(applied().await, 201);
     c.tasks.stop().await;
 }
 
 #[tokio::test]
-async fn exec_takes_the_verb_create() {
-    let c = start().await;
+async fn exec_requires_the_verb_create() {
+    let c = start_apiserver().await;
     let jane = c.certificate("jane", "people");
     let path = format!("{PODS}/a/exec?command=sh");
     let run = async || c.send(Some(&jane), Method::GET, &path, "").await;
@@ -169,20 +173,20 @@ async fn exec_takes_the_verb_create() {
         c.create_ok(&format!("{RBAC}/clusterroles"), cluster_role(name, rule))
             .await;
     }
-    c.bind("reads", user("jane")).await;
+    c.bind_cluster_role("reads", user_subject("jane")).await;
     let refused = message(&run().await);
     assert!(
         refused.contains("cannot create resource \"pods/exec\""),
         "{refused}"
     );
-    c.bind("runs", user("jane")).await;
+    c.bind_cluster_role("runs", user_subject("jane")).await;
     assert_eq!(run().await.status, 404, "there is no such pod");
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn users_cannot_grant_permissions_that_they_lack() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let joe = c.certificate("joe", "people");
     let post = async |path: &str, object: Value| {
         let path = format!("{RBAC}/{path}");
@@ -195,7 +199,7 @@ async fn users_cannot_grant_permissions_that_they_lack() {
         cluster_role("writer", rules),
     )
     .await;
-    c.bind("writer", user("joe")).await;
+    c.bind_cluster_role("writer", user_subject("joe")).await;
     let nodes = json!([{"apiGroups": [""], "resources": ["nodes"], "verbs": ["get", "delete"]}]);
     let refused = post("clusterroles", cluster_role("more", nodes.clone())).await;
     assert_eq!(refused.status, 403);
@@ -206,7 +210,7 @@ async fn users_cannot_grant_permissions_that_they_lack() {
     );
     let binding = |role: &str| {
         json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": format!("joe-{role}")},
-            "roleRef": {"kind": "ClusterRole", "name": role}, "subjects": [user("joe")]})
+            "roleRef": {"kind": "ClusterRole", "name": role}, "subjects": [user_subject("joe")]})
     };
     assert_eq!(
         post("clusterrolebindings", binding("cluster-admin"))
@@ -221,7 +225,7 @@ async fn users_cannot_grant_permissions_that_they_lack() {
     let more = json!([{"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["clusterroles"], "verbs": ["escalate", "bind"]}]);
     c.create_ok(&format!("{RBAC}/clusterroles"), cluster_role("giver", more))
         .await;
-    c.bind("giver", user("joe")).await;
+    c.bind_cluster_role("giver", user_subject("joe")).await;
     assert_eq!(
         post("clusterroles", cluster_role("more", nodes))
             .await
@@ -238,8 +242,8 @@ async fn users_cannot_grant_permissions_that_they_lack() {
 }
 
 #[tokio::test]
-async fn impersonation_takes_permissions() {
-    let c = start().await;
+async fn impersonation_requires_permissions() {
+    let c = start_apiserver().await;
     let reviewed_user = async |identity: &Identity, headers: &[(&str, &str)]| {
         let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
         let mut request = Request::post("/apis/authentication.k8s.io/v1/selfsubjectreviews")
@@ -252,8 +256,8 @@ async fn impersonation_takes_permissions() {
             .body(Full::new(body.to_string().into()))
             .expect("a request");
         let mut sender = c.connect(Some(identity)).await;
-        let answer = sender.send_request(request).await.expect("an answer");
-        let body = answer
+        let response = sender.send_request(request).await.expect("an answer");
+        let body = response
             .into_body()
             .collect()
             .await
@@ -262,7 +266,7 @@ async fn impersonation_takes_permissions() {
         serde_json::from_slice::<Value>(&body).expect("JSON")
     };
     let as_jane = [("impersonate-user", "jane"), ("impersonate-group", "ops")];
-    let reviewed = reviewed_user(&c.admin(), &as_jane).await;
+    let reviewed = reviewed_user(&c.admin_identity(), &as_jane).await;
     assert_eq!(
         reviewed["status"]["userInfo"],
         json!({"username": "jane", "groups": ["ops", "system:authenticated"]})
@@ -279,7 +283,7 @@ async fn impersonation_takes_permissions() {
         cluster_role("helper", rules),
     )
     .await;
-    c.bind("helper", user("helper")).await;
+    c.bind_cluster_role("helper", user_subject("helper")).await;
     assert_eq!(
         reviewed_user(&helper, &as_jane[..1]).await["status"]["userInfo"]["username"],
         "jane"
@@ -294,7 +298,8 @@ async fn impersonation_takes_permissions() {
     ]);
     let role = cluster_role("reviewer", rules);
     c.create_ok(&format!("{RBAC}/clusterroles"), role).await;
-    c.bind("reviewer", user("helper")).await;
+    c.bind_cluster_role("reviewer", user_subject("helper"))
+        .await;
     let as_joe = [("impersonate-user", "joe")];
     let reviewed = reviewed_user(&helper, &as_joe).await;
     assert_eq!(
@@ -313,7 +318,7 @@ fn pod(name: &str, node: &str) -> Value {
 
 #[tokio::test]
 async fn kubelets_access_the_objects_of_their_node() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let n1 = c.certificate("system:node:n1", "system:nodes");
     let send_request = async |method: Method, path: &str, body: Value| {
         let body = if body.is_null() {
@@ -371,8 +376,10 @@ async fn kubelets_access_the_objects_of_their_node() {
         send_request(Method::GET, PODS, Value::Null).await.status,
         403
     );
-    let own = "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1";
-    let list = send_request(Method::GET, own, Value::Null).await.json();
+    let pods_on_node = "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1";
+    let list = send_request(Method::GET, pods_on_node, Value::Null)
+        .await
+        .json();
     assert_eq!(list["items"].as_array().map(Vec::len), Some(1));
     let running = json!({"status": {"phase": "Running"}});
     for (name, want) in [("a", 200), ("b", 403)] {
@@ -397,7 +404,7 @@ async fn kubelets_access_the_objects_of_their_node() {
             m["name"]
         );
     }
-    c.request(
+    c.send_as_admin(
         Method::DELETE,
         &format!("{PODS}/a?gracePeriodSeconds=0"),
         Value::Null,
@@ -409,7 +416,7 @@ async fn kubelets_access_the_objects_of_their_node() {
 
 #[tokio::test]
 async fn bound_tokens_are_valid_while_their_pod_exists() {
-    let c = start().await;
+    let c = start_apiserver().await;
     for name in ["default", "robot"] {
         let account =
             json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
@@ -421,24 +428,27 @@ async fn bound_tokens_are_valid_while_their_pod_exists() {
         let m = &object["metadata"];
         let bound = json!({"apiVersion": "v1", "kind": kind, "name": m["name"], "uid": m["uid"]});
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"boundObjectRef": bound}});
-        let answer = c
+        let response = c
             .create_ok(&format!("{ACCOUNTS}/robot/token"), request)
             .await;
-        answer["status"]["token"]
+        response["status"]["token"]
             .as_str()
             .expect("a token")
             .to_owned()
     };
-    let mut own = pod("a", "n1");
-    own["spec"]["serviceAccountName"] = "robot".into();
-    let own = c.create_ok(PODS, own).await;
-    let (of_pod, of_node) = (request("Pod", &own).await, request("Node", &node).await);
+    let mut robot_pod = pod("a", "n1");
+    robot_pod["spec"]["serviceAccountName"] = "robot".into();
+    let robot_pod = c.create_ok(PODS, robot_pod).await;
+    let (pod_token, node_token) = (
+        request("Pod", &robot_pod).await,
+        request("Node", &node).await,
+    );
     let get = async |token: &str, path: &str| {
-        c.send_as(None, Some(token), Method::GET, path, "")
+        c.send_with_token(None, Some(token), Method::GET, path, "")
             .await
             .status
     };
-    assert_eq!(get(&of_pod, PODS).await, 403);
+    assert_eq!(get(&pod_token, PODS).await, 403);
     c.create_ok(
         &format!("{RBAC}/clusterroles"),
         cluster_role(
@@ -447,13 +457,13 @@ async fn bound_tokens_are_valid_while_their_pod_exists() {
         ),
     )
     .await;
-    c.bind(
+    c.bind_cluster_role(
         "reader",
         json!({"kind": "ServiceAccount", "name": "robot", "namespace": "default"}),
     )
     .await;
     assert_eq!(
-        (get(&of_pod, PODS).await, get(&of_pod, SECRETS).await),
+        (get(&pod_token, PODS).await, get(&pod_token, SECRETS).await),
         (200, 403)
     );
 
@@ -461,7 +471,7 @@ async fn bound_tokens_are_valid_while_their_pod_exists() {
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}).to_string();
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let reviewed = c
-        .send_as(None, Some(&of_pod), Method::POST, path, reviewed_user)
+        .send_with_token(None, Some(&pod_token), Method::POST, path, reviewed_user)
         .await
         .json();
     let reviewed = &reviewed["status"]["userInfo"];
@@ -476,7 +486,7 @@ async fn bound_tokens_are_valid_while_their_pod_exists() {
     );
     for (key, value) in [
         ("pod-name", json!("a")),
-        ("pod-uid", own["metadata"]["uid"].clone()),
+        ("pod-uid", robot_pod["metadata"]["uid"].clone()),
         ("node-name", json!("n1")),
         ("node-uid", node["metadata"]["uid"].clone()),
     ] {
@@ -493,32 +503,32 @@ async fn bound_tokens_are_valid_while_their_pod_exists() {
         "{reviewed}"
     );
 
-    c.request(
+    c.send_as_admin(
         Method::DELETE,
         &format!("{PODS}/a?gracePeriodSeconds=0"),
         Value::Null,
     )
     .await;
     assert_eq!(
-        (get(&of_pod, PODS).await, get(&of_node, PODS).await),
+        (get(&pod_token, PODS).await, get(&node_token, PODS).await),
         (401, 200)
     );
-    c.request(Method::DELETE, "/api/v1/nodes/n1", Value::Null)
+    c.send_as_admin(Method::DELETE, "/api/v1/nodes/n1", Value::Null)
         .await;
-    assert_eq!(get(&of_node, PODS).await, 401);
+    assert_eq!(get(&node_token, PODS).await, 401);
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn certificate_requests_record_the_user_and_need_an_approver() {
     use base64::Engine;
-    let c = start().await;
+    let c = start_apiserver().await;
     let (jane, boss) = (
         c.certificate("jane", "people"),
         c.certificate("boss", "people"),
     );
     let csrs = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-    let request = kontiki_pki::rotation::request(&Profile::client("jane", "people"))
+    let request = kontiki_pki::rotation::generate_request(&Profile::client("jane", "people"))
         .expect("a certificate request");
     let pem = base64::engine::general_purpose::STANDARD.encode(request.request_pem);
     let csr = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest", "metadata": {"name": "jane"},
@@ -532,7 +542,7 @@ async fn certificate_requests_record_the_user_and_need_an_approver() {
         ),
     )
     .await;
-    c.bind("asks", user("jane")).await;
+    c.bind_cluster_role("asks", user_subject("jane")).await;
     let created = c
         .send(Some(&jane), Method::POST, csrs, csr.to_string())
         .await
@@ -557,13 +567,13 @@ async fn certificate_requests_record_the_user_and_need_an_approver() {
         ),
     )
     .await;
-    c.bind("approves", user("boss")).await;
+    c.bind_cluster_role("approves", user_subject("boss")).await;
     assert!(message(&approve().await).ends_with(
         "user not permitted to approve requests with signerName \"example.com/people\""
     ));
     c.create_ok(&format!("{RBAC}/clusterroles"), cluster_role("people", json!([
         {"apiGroups": ["certificates.k8s.io"], "resources": ["signers"], "resourceNames": ["example.com/*"], "verbs": ["approve"]}]))).await;
-    c.bind("people", user("boss")).await;
+    c.bind_cluster_role("people", user_subject("boss")).await;
     let done = approve().await.json();
     assert_eq!(
         done["status"]["conditions"][0]["type"], "Approved",
@@ -574,22 +584,25 @@ async fn certificate_requests_record_the_user_and_need_an_approver() {
 
 #[tokio::test]
 async fn default_roles_are_reconciled_at_the_start() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let role = |name: &str| format!("{RBAC}/clusterroles/{name}");
     let rules = json!([{"apiGroups": ["x.y"], "resources": ["z"], "verbs": ["get"]}]);
     for (name, update) in [("system:basic-user", "true"), ("system:discovery", "false")] {
         let patch = json!({"metadata": {"annotations": {"rbac.authorization.kubernetes.io/autoupdate": update}}, "rules": rules});
         assert_eq!(
-            c.request(Method::PATCH, &role(name), patch).await.status,
+            c.send_as_admin(Method::PATCH, &role(name), patch)
+                .await
+                .status,
             200
         );
     }
-    c.request(Method::DELETE, &role("view"), Value::Null).await;
+    c.send_as_admin(Method::DELETE, &role("view"), Value::Null)
+        .await;
     c.tasks.stop().await;
-    let again = start_on(c.store.clone()).await;
+    let restarted = start_on_store(c.store.clone()).await;
     let rules_of = async |name: &str| {
-        again
-            .request(Method::GET, &role(name), Value::Null)
+        restarted
+            .send_as_admin(Method::GET, &role(name), Value::Null)
             .await
             .json()["rules"]
             .clone()
@@ -603,11 +616,11 @@ async fn default_roles_are_reconciled_at_the_start() {
     );
     assert_eq!(rules_of("system:discovery").await, rules);
     assert_eq!(
-        again
-            .request(Method::GET, &role("view"), Value::Null)
+        restarted
+            .send_as_admin(Method::GET, &role("view"), Value::Null)
             .await
             .status,
         200
     );
-    again.tasks.stop().await;
+    restarted.tasks.stop().await;
 }

@@ -6,19 +6,19 @@ use kontiki_schema::protobuf;
 use super::*;
 
 /// Sends a request of the administrator with one header.
-async fn send_with(
+async fn send_with_header(
     c: &Cluster,
     (method, path): (Method, &str),
     (header, value): (HeaderName, &str),
     body: Value,
-) -> Answer {
+) -> TestResponse {
     let request = Request::builder().method(method).uri(path);
     let request = request.header("host", "localhost").header(header, value);
     let request = request.body(Full::new(body.to_string().into()));
-    let mut sender = c.connect(Some(&c.admin())).await;
-    let answer = sender.send_request(request.expect("a request")).await;
-    let (head, body) = answer.expect("an answer").into_parts();
-    Answer {
+    let mut sender = c.connect(Some(&c.admin_identity())).await;
+    let response = sender.send_request(request.expect("a request")).await;
+    let (head, body) = response.expect("an answer").into_parts();
+    TestResponse {
         status: head.status.as_u16(),
         headers: head.headers,
         body: body.collect().await.expect("a body").to_bytes(),
@@ -27,11 +27,11 @@ async fn send_with(
 
 #[tokio::test]
 async fn an_autoscaler_keeps_its_fields_when_it_is_written_in_version_1() {
-    let c = start().await;
-    let all = |version| {
+    let c = start_apiserver().await;
+    let collection = |version| {
         format!("/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers")
     };
-    let (v1, v2) = (all("v1") + "/a", all("v2") + "/a");
+    let (v1, v2) = (collection("v1") + "/a", collection("v2") + "/a");
     let memory =
         json!({"name": "memory", "target": {"type": "AverageValue", "averageValue": "1Gi"}});
     let autoscaler = json!({"metadata": {"name": "a"}, "spec": {
@@ -39,27 +39,29 @@ async fn an_autoscaler_keeps_its_fields_when_it_is_written_in_version_1() {
         "metrics": [{"type": "Resource", "resource": memory}], "behavior": {"scaleDown": {"selectPolicy": "Disabled"}},
     }});
     assert_eq!(
-        c.request(Method::POST, &all("v2"), autoscaler).await.status,
+        c.send_as_admin(Method::POST, &collection("v2"), autoscaler)
+            .await
+            .status,
         201
     );
     let status = json!({"status": {"conditions": [{"type": "AbleToScale", "status": "True"}]}});
     let before = c
-        .request(Method::PATCH, &format!("{v2}/status"), status)
+        .send_as_admin(Method::PATCH, &format!("{v2}/status"), status)
         .await
         .json();
 
-    let mut object = c.request(Method::GET, &v1, Value::Null).await.json();
+    let mut object = c.send_as_admin(Method::GET, &v1, Value::Null).await.json();
     object["spec"]["maxReplicas"] = 4.into();
-    assert_eq!(c.request(Method::PUT, &v1, object).await.status, 200);
+    assert_eq!(c.send_as_admin(Method::PUT, &v1, object).await.status, 200);
     let status = json!({"status": {"desiredReplicas": 2}});
     assert_eq!(
-        c.request(Method::PATCH, &format!("{v1}/status"), status)
+        c.send_as_admin(Method::PATCH, &format!("{v1}/status"), status)
             .await
             .status,
         200
     );
 
-    let after = c.request(Method::GET, &v2, Value::Null).await.json();
+    let after = c.send_as_admin(Method::GET, &v2, Value::Null).await.json();
     let mut expected = before;
     expected["spec"]["maxReplicas"] = 4.into();
     expected["status"]["desiredReplicas"] = 2.into();
@@ -71,7 +73,7 @@ async fn an_autoscaler_keeps_its_fields_when_it_is_written_in_version_1() {
 
 #[tokio::test]
 async fn an_applied_status_that_does_not_match_the_schema_is_refused_with_its_field() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let path = "/api/v1/namespaces/default/status?fieldManager=m";
     for (status, why) in [
         (
@@ -82,10 +84,10 @@ async fn an_applied_status_that_does_not_match_the_schema_is_refused_with_its_fi
     ] {
         let config = json!({"apiVersion": "v1", "kind": "Namespace", "status": status});
         let header = (CONTENT_TYPE, "application/apply-patch+yaml");
-        let answer = send_with(&c, (Method::PATCH, path), header, config).await;
+        let response = send_with_header(&c, (Method::PATCH, path), header, config).await;
         // The field manager of kube-apiserver returns an error without a status code.
-        assert_eq!(answer.status, 500);
-        let message = answer.json()["message"].to_string();
+        assert_eq!(response.status, 500);
+        let message = response.json()["message"].to_string();
         assert!(message.contains(why), "{message}");
     }
     c.tasks.stop().await;
@@ -93,9 +95,9 @@ async fn an_applied_status_that_does_not_match_the_schema_is_refused_with_its_fi
 
 #[tokio::test]
 async fn errors_have_the_media_type_that_the_client_prefers() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let create = async |accept: &str| {
-        send_with(
+        send_with_header(
             &c,
             (Method::POST, CONFIGMAPS),
             (ACCEPT, accept),
@@ -105,10 +107,10 @@ async fn errors_have_the_media_type_that_the_client_prefers() {
     };
     let expected = create("application/json").await.json();
     assert_eq!(expected["details"]["causes"][0]["field"], "metadata.name");
-    let answer = create("application/vnd.kubernetes.protobuf, application/json").await;
-    assert_eq!(answer.status, 422);
-    assert_eq!(answer.headers[CONTENT_TYPE], protobuf::MEDIA_TYPE);
-    let status = protobuf::decode(&answer.body).expect("protobuf").object;
+    let response = create("application/vnd.kubernetes.protobuf, application/json").await;
+    assert_eq!(response.status, 422);
+    assert_eq!(response.headers[CONTENT_TYPE], protobuf::MEDIA_TYPE);
+    let status = protobuf::decode(&response.body).expect("protobuf").object;
     for field in ["kind", "status", "code", "reason", "message"] {
         assert_eq!(status[field], expected[field]);
     }
@@ -120,15 +122,18 @@ async fn errors_have_the_media_type_that_the_client_prefers() {
 }
 
 #[tokio::test]
-async fn the_proxy_tells_missing_endpoints_from_empty_ones() {
-    let c = start().await;
+async fn the_proxy_distinguishes_missing_endpoints_from_empty_ones() {
+    let c = start_apiserver().await;
     let base = "/api/v1/namespaces/default";
     let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}});
-    c.request(Method::POST, &format!("{base}/services"), service)
+    c.send_as_admin(Method::POST, &format!("{base}/services"), service)
         .await;
     let proxy = async |name: &str| {
         let path = format!("{base}/services/{name}/proxy/");
-        c.request(Method::GET, &path, Value::Null).await.json()["message"].clone()
+        c.send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .json()["message"]
+            .clone()
     };
     assert_eq!(proxy("s").await, "endpoints \"s\" not found");
     assert_eq!(
@@ -136,24 +141,24 @@ async fn the_proxy_tells_missing_endpoints_from_empty_ones() {
         "no service port 81 found for service \"s\""
     );
     let endpoints = json!({"metadata": {"name": "s"}});
-    c.request(Method::POST, &format!("{base}/endpoints"), endpoints)
+    c.send_as_admin(Method::POST, &format!("{base}/endpoints"), endpoints)
         .await;
     assert_eq!(proxy("s").await, "no endpoints available for service \"s\"");
     c.tasks.stop().await;
 }
 
 #[tokio::test]
-async fn the_manager_of_a_scale_has_no_time() {
-    let c = start().await;
-    let all = "/api/v1/namespaces/default/replicationcontrollers";
+async fn the_managed_fields_entry_of_a_scale_write_has_no_time() {
+    let c = start_apiserver().await;
+    let collection = "/api/v1/namespaces/default/replicationcontrollers";
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let controller = json!({"metadata": {"name": "r"}, "spec": {"template": template}});
-    c.request(Method::POST, all, controller).await;
+    c.send_as_admin(Method::POST, collection, controller).await;
     let scale = json!({"spec": {"replicas": 2}});
-    c.request(Method::PATCH, &format!("{all}/r/scale"), scale)
+    c.send_as_admin(Method::PATCH, &format!("{collection}/r/scale"), scale)
         .await;
     let scaled = c
-        .request(Method::GET, &format!("{all}/r"), Value::Null)
+        .send_as_admin(Method::GET, &format!("{collection}/r"), Value::Null)
         .await
         .json();
     let managers = &scaled["metadata"]["managedFields"];
@@ -165,16 +170,19 @@ async fn the_manager_of_a_scale_has_no_time() {
 
 #[tokio::test]
 async fn statusz_shows_the_version() {
-    let c = start().await;
-    let version = c.request(Method::GET, "/version", Value::Null).await.json();
+    let c = start_apiserver().await;
+    let version = c
+        .send_as_admin(Method::GET, "/version", Value::Null)
+        .await
+        .json();
     let version = version["gitVersion"].as_str().expect("a version");
-    let page = c.request(Method::GET, "/statusz", Value::Null).await;
+    let page = c.send_as_admin(Method::GET, "/statusz", Value::Null).await;
     assert!(String::from_utf8_lossy(&page.body).contains(version));
     let accept = (
         ACCEPT,
         "application/json;v=v1beta1;g=config.k8s.io;as=Statusz",
     );
-    let status = send_with(&c, (Method::GET, "/statusz"), accept, Value::Null).await;
+    let status = send_with_header(&c, (Method::GET, "/statusz"), accept, Value::Null).await;
     assert_eq!(status.json()["binaryVersion"], version);
     assert_eq!(c.send(None, Method::GET, "/statusz", "").await.status, 403);
     c.tasks.stop().await;

@@ -9,8 +9,8 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
 
-use super::webhooks::Webhooks;
-use super::{Cluster, DEADLINE, start, start_on};
+use super::webhooks::FakeWebhookServer;
+use super::{Cluster, DEADLINE, start_apiserver, start_on_store};
 
 const DEFINITION: &str =
     "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/hosts.example.com";
@@ -18,7 +18,7 @@ const V1: &str = "/apis/example.com/v1/namespaces/default/hosts";
 const V2: &str = "/apis/example.com/v2/namespaces/default/hosts";
 
 /// The webhook's response to a ConversionReview. Objects have `hostPort` in v1, and `host` and `port` in v2.
-pub(super) async fn answer(path: &str, review: &Value) -> Value {
+pub(super) async fn conversion_response(path: &str, review: &Value) -> Value {
     let request = &review["request"];
     let desired = request["desiredAPIVersion"].as_str().expect("a version");
     let objects = request["objects"].as_array().expect("a list").iter();
@@ -58,7 +58,7 @@ pub(super) async fn answer(path: &str, review: &Value) -> Value {
 }
 
 /// The definition of `hosts`, converted by the webhook at `path`. `storage` is the index of its storage version: 0 for v1, 1 for v2.
-fn definition(hooks: &Webhooks, path: &str, storage: usize) -> Value {
+fn definition(hooks: &FakeWebhookServer, path: &str, storage: usize) -> Value {
     let version = |i: usize, fields: &[&str]| {
         let properties = fields
             .iter()
@@ -84,21 +84,25 @@ fn definition(hooks: &Webhooks, path: &str, storage: usize) -> Value {
     })
 }
 
-async fn define(c: &Cluster, definition: Value) {
+async fn create_definition(c: &Cluster, definition: Value) {
     let definitions = DEFINITION.rsplit_once('/').expect("a path").0;
-    let created = c.request(Method::POST, definitions, definition).await;
+    let created = c.send_as_admin(Method::POST, definitions, definition).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     assert!(created.headers.get("warning").is_none());
-    let served = async { while c.request(Method::GET, V1, Value::Null).await.status != 200 {} };
+    let served =
+        async { while c.send_as_admin(Method::GET, V1, Value::Null).await.status != 200 {} };
     let served = tokio::time::timeout(DEADLINE, served).await;
     served.expect("the definition is established");
 }
 
 /// Changes the spec of the definition.
-async fn redefine(c: &Cluster, change: impl Fn(&mut Value)) {
-    let mut definition = c.request(Method::GET, DEFINITION, Value::Null).await.json();
+async fn update_definition(c: &Cluster, change: impl Fn(&mut Value)) {
+    let mut definition = c
+        .send_as_admin(Method::GET, DEFINITION, Value::Null)
+        .await
+        .json();
     change(&mut definition["spec"]);
-    let changed = c.request(Method::PUT, DEFINITION, definition).await;
+    let changed = c.send_as_admin(Method::PUT, DEFINITION, definition).await;
     assert_eq!(changed.status, 200, "{:?}", changed.body);
 }
 
@@ -107,7 +111,7 @@ fn host(name: &str, host_port: &str) -> Value {
 }
 
 async fn create(c: &Cluster, object: Value) -> Value {
-    let created = c.request(Method::POST, V1, object).await;
+    let created = c.send_as_admin(Method::POST, V1, object).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     created.json()
 }
@@ -121,8 +125,8 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 /// The events of a watch that ends after a second.
-async fn events(c: &Cluster, path: &str) -> Vec<Value> {
-    let observed = c.request(Method::GET, path, Value::Null).await;
+async fn watch_events(c: &Cluster, path: &str) -> Vec<Value> {
+    let observed = c.send_as_admin(Method::GET, path, Value::Null).await;
     let lines = observed
         .body
         .split(|b| *b == b'\n')
@@ -133,26 +137,29 @@ async fn events(c: &Cluster, path: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn every_request_gets_objects_in_its_version() {
-    let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
-    let second = start_on(c.store.clone()).await;
-    define(&c, definition(&hooks, "/convert", 0)).await;
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["http/1.1"]).await,
+    );
+    let second = start_on_store(c.store.clone()).await;
+    create_definition(&c, definition(&hooks, "/convert", 0)).await;
     let created = create(&c, host("a", "x:1")).await;
     create(&c, host("b", "y:2")).await;
     assert_eq!(
-        hooks.calls("/convert"),
+        hooks.call_count("/convert"),
         0,
         "the storage version needs no webhook"
     );
 
-    let list = c.request(Method::GET, V2, Value::Null).await.json();
+    let list = c.send_as_admin(Method::GET, V2, Value::Null).await.json();
     assert_eq!(
-        hooks.calls("/convert"),
+        hooks.call_count("/convert"),
         1,
         "a list is converted in one call"
     );
     assert_eq!(names(&list), ["a", "b"]);
     let a = c
-        .request(Method::GET, &format!("{V2}/a"), Value::Null)
+        .send_as_admin(Method::GET, &format!("{V2}/a"), Value::Null)
         .await
         .json();
     assert_eq!(a, list["items"][0]);
@@ -170,24 +177,31 @@ async fn every_request_gets_objects_in_its_version() {
         (format!("{V1}?labelSelector=converted%3Dtrue"), vec![]),
         (format!("{V1}?fieldSelector=hostPort%3Dx:1"), vec!["a"]),
     ] {
-        let list = c.request(Method::GET, &path, Value::Null).await.json();
+        let list = c
+            .send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .json();
         assert_eq!(names(&list), selected, "{path}");
     }
-    assert_eq!(hooks.calls("/convert"), 1, "objects are converted once");
+    assert_eq!(
+        hooks.call_count("/convert"),
+        1,
+        "objects are converted once"
+    );
     let path = format!("{V2}/a");
-    let elsewhere = second.request(Method::GET, &path, Value::Null).await;
+    let elsewhere = second.send_as_admin(Method::GET, &path, Value::Null).await;
     assert_eq!(elsewhere.json(), a);
 
     // Validated in the version of the request, and stored in the other one.
     let refused =
         json!({"apiVersion": "example.com/v2", "kind": "Host", "metadata": {"name": "c"}});
-    assert_eq!(c.request(Method::POST, V2, refused).await.status, 422);
+    assert_eq!(c.send_as_admin(Method::POST, V2, refused).await.status, 422);
     let patched = c
-        .request(Method::PATCH, &format!("{V2}/a"), json!({"port": "3"}))
+        .send_as_admin(Method::PATCH, &format!("{V2}/a"), json!({"port": "3"}))
         .await;
     assert_eq!(patched.json()["port"], "3", "{:?}", patched.body);
     let a = c
-        .request(Method::GET, &format!("{V1}/a"), Value::Null)
+        .send_as_admin(Method::GET, &format!("{V1}/a"), Value::Null)
         .await
         .json();
     assert_eq!(a["hostPort"], "x:3");
@@ -197,7 +211,7 @@ async fn every_request_gets_objects_in_its_version() {
         .header("content-type", "application/apply-patch+yaml")
         .body(Full::new(applied.to_string().into()))
         .expect("a request");
-    let mut sender = c.connect(Some(&c.admin())).await;
+    let mut sender = c.connect(Some(&c.admin_identity())).await;
     let applied = sender.send_request(request).await.expect("an answer");
     let applied = applied
         .into_body()
@@ -213,7 +227,7 @@ async fn every_request_gets_objects_in_its_version() {
     );
 
     assert_eq!(
-        c.request(Method::DELETE, &format!("{V2}/b"), Value::Null)
+        c.send_as_admin(Method::DELETE, &format!("{V2}/b"), Value::Null)
             .await
             .status,
         200
@@ -222,12 +236,12 @@ async fn every_request_gets_objects_in_its_version() {
         .as_str()
         .expect("a revision");
     let watch = format!("{V2}?watch=1&timeoutSeconds=1&resourceVersion={revision}&fieldSelector=");
-    let observed = events(&c, &format!("{watch}host%3Dx")).await;
+    let observed = watch_events(&c, &format!("{watch}host%3Dx")).await;
     let types: Vec<&Value> = observed.iter().map(|e| &e["type"]).collect();
     // The object no longer matches the selector after its host changes.
     assert_eq!(types, ["MODIFIED", "DELETED"]);
     assert_eq!(observed[0]["object"]["port"], "3");
-    let observed = events(&second, &format!("{watch}host%3Dy")).await;
+    let observed = watch_events(&second, &format!("{watch}host%3Dy")).await;
     assert_eq!(observed.len(), 1);
     assert_eq!(
         (&observed[0]["type"], &observed[0]["object"]["host"]),
@@ -239,9 +253,12 @@ async fn every_request_gets_objects_in_its_version() {
 }
 
 #[tokio::test]
-async fn a_bad_webhook_costs_only_its_requests() {
-    let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
-    define(&c, definition(&hooks, "/lose", 0)).await;
+async fn a_faulty_webhook_fails_only_requests_that_need_conversion() {
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["http/1.1"]).await,
+    );
+    create_definition(&c, definition(&hooks, "/lose", 0)).await;
     create(&c, host("a", "x:1")).await;
     let a = format!("{V2}/a");
     for (path, why) in [
@@ -253,12 +270,12 @@ async fn a_bad_webhook_costs_only_its_requests() {
         ("/refuse", " failed: no way"),
     ] {
         let client = definition(&hooks, path, 0)["spec"]["conversion"].take();
-        redefine(&c, |spec| spec["conversion"] = client.clone()).await;
-        let refused = c.request(Method::GET, &a, Value::Null).await;
+        update_definition(&c, |spec| spec["conversion"] = client.clone()).await;
+        let refused = c.send_as_admin(Method::GET, &a, Value::Null).await;
         assert_eq!(refused.status, 500);
         let message = format!("conversion webhook for example.com/v1, Kind=Host{why}");
         assert_eq!(refused.json()["message"], message);
-        let observed = events(
+        let observed = watch_events(
             &c,
             &format!("{V2}?watch=1&timeoutSeconds=1&resourceVersion=1"),
         )
@@ -274,24 +291,24 @@ async fn a_bad_webhook_costs_only_its_requests() {
         ("/close", "EOF"),
     ] {
         let client = definition(&hooks, path, 0)["spec"]["conversion"].take();
-        redefine(&c, |spec| spec["conversion"] = client.clone()).await;
-        let refused = c.request(Method::GET, &a, Value::Null).await;
+        update_definition(&c, |spec| spec["conversion"] = client.clone()).await;
+        let refused = c.send_as_admin(Method::GET, &a, Value::Null).await;
         let message = refused.json()["message"].to_string();
         assert_eq!(refused.status, 500, "{path}: {message}");
         assert!(message.contains(why), "{path}: {message}");
-        let stored = c.request(Method::GET, V1, Value::Null).await.json();
+        let stored = c.send_as_admin(Method::GET, V1, Value::Null).await.json();
         assert_eq!(names(&stored), ["a"], "{path}");
     }
-    assert_eq!(hooks.calls("/allow"), 0, "the target of the redirect");
+    assert_eq!(hooks.call_count("/allow"), 0, "the target of the redirect");
     let client = definition(&hooks, "/hang", 0)["spec"]["conversion"].take();
-    redefine(&c, |spec| spec["conversion"] = client.clone()).await;
-    let hanging = c.request(Method::GET, &a, Value::Null);
+    update_definition(&c, |spec| spec["conversion"] = client.clone()).await;
+    let hanging = c.send_as_admin(Method::GET, &a, Value::Null);
     let others = async {
-        while hooks.calls("/hang") == 0 {
+        while hooks.call_count("/hang") == 0 {
             tokio::task::yield_now().await;
         }
         create(&c, host("b", "y:2")).await;
-        let list = c.request(Method::GET, V1, Value::Null).await.json();
+        let list = c.send_as_admin(Method::GET, V1, Value::Null).await.json();
         assert_eq!(names(&list), ["a", "b"]);
     };
     tokio::select! {
@@ -303,14 +320,17 @@ async fn a_bad_webhook_costs_only_its_requests() {
 
 #[tokio::test]
 async fn objects_are_migrated_by_updates_that_change_nothing() {
-    let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
-    define(&c, definition(&hooks, "/convert", 0)).await;
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["http/1.1"]).await,
+    );
+    create_definition(&c, definition(&hooks, "/convert", 0)).await;
     let a = create(&c, host("a", "x:1")).await;
     let versions = definition(&hooks, "/convert", 1)["spec"]["versions"].take();
-    redefine(&c, |spec| spec["versions"] = versions.clone()).await;
+    update_definition(&c, |spec| spec["versions"] = versions.clone()).await;
     create(&c, host("b", "y:2")).await;
     for (path, field) in [(V1, "hostPort"), (V2, "host")] {
-        let list = c.request(Method::GET, path, Value::Null).await.json();
+        let list = c.send_as_admin(Method::GET, path, Value::Null).await.json();
         assert_eq!(names(&list), ["a", "b"]);
         let items = list["items"].as_array().expect("a list");
         assert!(items.iter().all(|o| o[field].is_string()), "{list}");
@@ -327,7 +347,7 @@ async fn objects_are_migrated_by_updates_that_change_nothing() {
     assert!(!stored().await.0, "nothing has written it yet");
     // An empty patch, as storage version migrators send.
     let migrated = c
-        .request(Method::PATCH, &format!("{V1}/a"), json!({}))
+        .send_as_admin(Method::PATCH, &format!("{V1}/a"), json!({}))
         .await;
     assert_eq!(migrated.status, 200, "{:?}", migrated.body);
     assert_ne!(
@@ -336,9 +356,9 @@ async fn objects_are_migrated_by_updates_that_change_nothing() {
     );
     let (is_migrated, revision) = stored().await;
     assert!(is_migrated);
-    let restarted = start_on(c.store.clone()).await;
+    let restarted = start_on_store(c.store.clone()).await;
     for c in [&c, &restarted] {
-        c.request(Method::PATCH, &format!("{V1}/a"), json!({}))
+        c.send_as_admin(Method::PATCH, &format!("{V1}/a"), json!({}))
             .await;
     }
     assert_eq!(
@@ -351,21 +371,28 @@ async fn objects_are_migrated_by_updates_that_change_nothing() {
         let versions = definition["spec"]["versions"].as_array_mut();
         versions.expect("a list").remove(0);
     };
-    let mut definition = c.request(Method::GET, DEFINITION, Value::Null).await.json();
+    let mut definition = c
+        .send_as_admin(Method::GET, DEFINITION, Value::Null)
+        .await
+        .json();
     assert_eq!(definition["status"]["storedVersions"], json!(["v1", "v2"]));
     without_v1(&mut definition);
     assert_eq!(
-        c.request(Method::PUT, DEFINITION, definition).await.status,
+        c.send_as_admin(Method::PUT, DEFINITION, definition)
+            .await
+            .status,
         422
     );
     let status = json!({"status": {"storedVersions": ["v2"]}});
     let patched = c
-        .request(Method::PATCH, &format!("{DEFINITION}/status"), status)
+        .send_as_admin(Method::PATCH, &format!("{DEFINITION}/status"), status)
         .await;
     let mut definition = patched.json();
     without_v1(&mut definition);
     assert_eq!(
-        c.request(Method::PUT, DEFINITION, definition).await.status,
+        c.send_as_admin(Method::PUT, DEFINITION, definition)
+            .await
+            .status,
         200
     );
     for c in [c, restarted] {
@@ -376,10 +403,13 @@ async fn objects_are_migrated_by_updates_that_change_nothing() {
 #[tokio::test]
 async fn thousands_of_objects_get_a_new_default() {
     const OBJECTS: usize = 3000;
-    let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["http/1.1"]).await,
+    );
     let mut plain = definition(&hooks, "", 0);
     plain["spec"]["conversion"] = json!({"strategy": "None"});
-    define(&c, plain).await;
+    create_definition(&c, plain).await;
     // Written directly to the store, as if by another master.
     let store = Arc::clone(&c.store);
     let template = create(&c, host("template", "x:1")).await;
@@ -404,10 +434,10 @@ async fn thousands_of_objects_get_a_new_default() {
     }
     let first_page = format!("{V1}?limit=1000");
     let before = c
-        .request(Method::GET, &first_page, Value::Null)
+        .send_as_admin(Method::GET, &first_page, Value::Null)
         .await
         .json();
-    redefine(&c, |spec| {
+    update_definition(&c, |spec| {
         for version in spec["versions"].as_array_mut().expect("a list") {
             let schema = &mut version["schema"]["openAPIV3Schema"]["properties"];
             schema["color"] = json!({"type": "string", "default": "red"});
@@ -425,7 +455,10 @@ async fn thousands_of_objects_get_a_new_default() {
         V1.to_owned(),
         V2.to_owned(),
     ] {
-        let list = c.request(Method::GET, &path, Value::Null).await.json();
+        let list = c
+            .send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .json();
         assert!(is_red(&list), "{path}");
         let expected = if path.contains("limit") {
             1000
@@ -438,21 +471,26 @@ async fn thousands_of_objects_get_a_new_default() {
     let revision = &template["metadata"]["resourceVersion"];
     let revision = revision.as_str().expect("a revision");
     let watch = format!("{V1}?watch=1&timeoutSeconds=1&resourceVersion={revision}");
-    let observed = events(&c, &watch).await;
+    let observed = watch_events(&c, &watch).await;
     assert_eq!(observed.len(), OBJECTS);
     assert!(observed.iter().all(|e| e["object"]["color"] == "red"));
     c.tasks.stop().await;
 }
 
 #[tokio::test]
-async fn owners_and_policies_see_fields_under_the_names_of_their_version() {
-    let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
-    define(&c, definition(&hooks, "/convert", 0)).await;
+async fn field_managers_and_policies_see_the_field_names_of_their_version() {
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["http/1.1"]).await,
+    );
+    create_definition(&c, definition(&hooks, "/convert", 0)).await;
     let created = create(&c, host("a", "x:1")).await;
     let owned = created["metadata"]["managedFields"][0]["fieldsV1"].to_string();
     assert!(owned.contains("f:hostPort"), "{owned}");
     let path = format!("{V2}/a");
-    let patched = c.request(Method::PATCH, &path, json!({"port": "2"})).await;
+    let patched = c
+        .send_as_admin(Method::PATCH, &path, json!({"port": "2"}))
+        .await;
     let owners = patched.json()["metadata"]["managedFields"].to_string();
     assert!(
         owners.contains("f:port") && !owners.contains("f:hostPort"),
@@ -467,10 +505,10 @@ async fn owners_and_policies_see_fields_under_the_names_of_their_version() {
     let binding = json!({"metadata": {"name": "p"}, "spec": {"policyName": "p", "validationActions": ["Deny"]}});
     for (plural, object) in [("policies", policy), ("policybindings", binding)] {
         let path = format!("{group}/validatingadmission{plural}");
-        let created = c.request(Method::POST, &path, object).await;
+        let created = c.send_as_admin(Method::POST, &path, object).await;
         assert_eq!(created.status, 201, "{:?}", created.body);
     }
-    let refused = c.request(Method::POST, V1, host("b", "x:9")).await;
+    let refused = c.send_as_admin(Method::POST, V1, host("b", "x:9")).await;
     assert_eq!(refused.status, 422, "{:?}", refused.body);
     create(&c, host("c", "x:8")).await;
     c.tasks.stop().await;
@@ -478,22 +516,25 @@ async fn owners_and_policies_see_fields_under_the_names_of_their_version() {
 
 #[tokio::test]
 async fn match_conditions_see_objects_in_the_version_of_the_rule() {
-    let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
-    define(&c, definition(&hooks, "/convert", 0)).await;
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["http/1.1"]).await,
+    );
+    create_definition(&c, definition(&hooks, "/convert", 0)).await;
     let fields = json!({
         "rules": [{"apiGroups": ["example.com"], "apiVersions": ["v2"], "operations": ["CREATE"], "resources": ["hosts"]}],
         "matchConditions": [{"name": "port", "expression": "object.port == '9'"}], "failurePolicy": "Ignore",
     });
-    c.configure_validating("v", vec![hooks.webhook("deny", "", fields)])
+    c.configure_validating("v", vec![hooks.webhook_entry("deny", "", fields)])
         .await;
-    let refused = c.request(Method::POST, V1, host("a", "x:9")).await;
+    let refused = c.send_as_admin(Method::POST, V1, host("a", "x:9")).await;
     assert_eq!(refused.status, 418, "{:?}", refused.body);
     create(&c, host("b", "x:8")).await;
 
     // A failed conversion does not let the object bypass the webhook.
     let client = definition(&hooks, "/refuse", 0)["spec"]["conversion"].take();
-    redefine(&c, |spec| spec["conversion"] = client.clone()).await;
-    let refused = c.request(Method::POST, V1, host("a", "x:9")).await;
+    update_definition(&c, |spec| spec["conversion"] = client.clone()).await;
+    let refused = c.send_as_admin(Method::POST, V1, host("a", "x:9")).await;
     assert_eq!(refused.status, 500, "{:?}", refused.body);
     c.tasks.stop().await;
 }

@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{Cluster, DEADLINE, start, start_on};
+use super::{Cluster, DEADLINE, start_apiserver, start_on_store};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 pub(super) const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
@@ -42,9 +42,9 @@ pub(super) fn widget(name: &str, spec: Value) -> Value {
 }
 
 /// Waits until a request for the path returns this status code.
-pub(super) async fn wait_for(c: &Cluster, path: &str, status: u16) {
+pub(super) async fn wait_for_status(c: &Cluster, path: &str, status: u16) {
     let reached = async {
-        while c.request(Method::GET, path, Value::Null).await.status != status {
+        while c.send_as_admin(Method::GET, path, Value::Null).await.status != status {
             tokio::task::yield_now().await;
         }
     };
@@ -53,22 +53,26 @@ pub(super) async fn wait_for(c: &Cluster, path: &str, status: u16) {
 }
 
 /// Creates the definition and waits until its kind is served.
-pub(super) async fn define(c: &Cluster) {
-    let created = c.request(Method::POST, DEFINITIONS, definition()).await;
+pub(super) async fn define_widgets(c: &Cluster) {
+    let created = c
+        .send_as_admin(Method::POST, DEFINITIONS, definition())
+        .await;
     assert_eq!(created.status, 201, "{:?}", created.body);
-    wait_for(c, WIDGETS, 200).await;
+    wait_for_status(c, WIDGETS, 200).await;
 }
 
 #[tokio::test]
 async fn objects_are_pruned_defaulted_and_validated() {
-    let c = start().await;
+    let c = start_apiserver().await;
     assert_eq!(
-        c.request(Method::GET, WIDGETS, Value::Null).await.status,
+        c.send_as_admin(Method::GET, WIDGETS, Value::Null)
+            .await
+            .status,
         404
     );
-    define(&c).await;
+    define_widgets(&c).await;
     let a = widget("a", json!({"replicas": 1, "unknown": true}));
-    let created = c.request(Method::POST, WIDGETS, a.clone()).await;
+    let created = c.send_as_admin(Method::POST, WIDGETS, a.clone()).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     assert_eq!(
         created.json()["spec"],
@@ -76,10 +80,10 @@ async fn objects_are_pruned_defaulted_and_validated() {
     );
     assert_eq!(created.json()["metadata"]["generation"], 1);
     let strict = format!("{WIDGETS}?fieldValidation=Strict");
-    assert_eq!(c.request(Method::POST, &strict, a).await.status, 400);
+    assert_eq!(c.send_as_admin(Method::POST, &strict, a).await.status, 400);
 
     let too_many = widget("b", json!({"replicas": 11}));
-    let refused = c.request(Method::POST, WIDGETS, too_many).await;
+    let refused = c.send_as_admin(Method::POST, WIDGETS, too_many).await;
     assert_eq!(refused.status, 422);
     assert_eq!(
         refused.json()["details"]["causes"][0]["field"],
@@ -88,7 +92,7 @@ async fn objects_are_pruned_defaulted_and_validated() {
 
     let path = format!("{WIDGETS}/a");
     let patch = json!({"spec": {"size": "large"}, "status": {"replicas": 5}});
-    let patched = c.request(Method::PATCH, &path, patch).await.json();
+    let patched = c.send_as_admin(Method::PATCH, &path, patch).await.json();
     assert_eq!(patched["spec"]["size"], "large");
     assert_eq!(
         patched["status"],
@@ -98,31 +102,34 @@ async fn objects_are_pruned_defaulted_and_validated() {
     assert_eq!(patched["metadata"]["generation"], 2);
     let status = json!({"status": {"replicas": 5}, "spec": {"size": "small"}});
     let status_path = format!("{path}/status");
-    let written = c.request(Method::PATCH, &status_path, status).await.json();
+    let written = c
+        .send_as_admin(Method::PATCH, &status_path, status)
+        .await
+        .json();
     assert_eq!(written["status"]["replicas"], 5);
     assert_eq!(written["spec"]["size"], "large");
 
     let scale = format!("{path}/scale");
-    let scaled = c.request(Method::PATCH, &scale, json!({"spec": {"replicas": 3}}));
+    let scaled = c.send_as_admin(Method::PATCH, &scale, json!({"spec": {"replicas": 3}}));
     assert_eq!(scaled.await.json()["spec"]["replicas"], 3);
-    let refused = c.request(Method::PATCH, &scale, json!({"spec": {"replicas": 12}}));
+    let refused = c.send_as_admin(Method::PATCH, &scale, json!({"spec": {"replicas": 12}}));
     assert_eq!(refused.await.status, 422);
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn every_version_is_served_in_discovery_lists_and_watches() {
-    let c = start().await;
-    define(&c).await;
+    let c = start_apiserver().await;
+    define_widgets(&c).await;
     for (name, size) in [("a", "small"), ("b", "large")] {
-        let created = c.request(Method::POST, WIDGETS, widget(name, json!({"size": size})));
+        let created = c.send_as_admin(Method::POST, WIDGETS, widget(name, json!({"size": size})));
         assert_eq!(created.await.status, 201);
     }
     let groups = c
-        .request(Method::GET, "/apis/example.com", Value::Null)
+        .send_as_admin(Method::GET, "/apis/example.com", Value::Null)
         .await;
     assert_eq!(groups.json()["preferredVersion"]["version"], "v2");
-    let resources = c.request(Method::GET, "/apis/example.com/v1", Value::Null);
+    let resources = c.send_as_admin(Method::GET, "/apis/example.com/v1", Value::Null);
     let resources = resources.await.json();
     let names: Vec<&Value> = resources["resources"]
         .as_array()
@@ -135,14 +142,20 @@ async fn every_version_is_served_in_discovery_lists_and_watches() {
 
     let selected = format!("{WIDGETS}?fieldSelector=spec.size%3Dlarge");
     let second = WIDGETS.replace("/v1/", "/v2/");
-    let list = c.request(Method::GET, &selected, Value::Null).await.json();
+    let list = c
+        .send_as_admin(Method::GET, &selected, Value::Null)
+        .await
+        .json();
     assert_eq!(list["kind"], "WidgetList");
     assert_eq!(list["items"].as_array().map(Vec::len), Some(1));
     assert_eq!(list["items"][0]["metadata"]["name"], "b");
-    let list = c.request(Method::GET, &second, Value::Null).await.json();
+    let list = c
+        .send_as_admin(Method::GET, &second, Value::Null)
+        .await
+        .json();
     assert_eq!(list["items"][0]["apiVersion"], "example.com/v2");
     let watch = format!("{second}?watch=1&timeoutSeconds=1&fieldSelector=spec.size%3Dlarge");
-    let events = c.request(Method::GET, &watch, Value::Null).await;
+    let events = c.send_as_admin(Method::GET, &watch, Value::Null).await;
     let event: Value = serde_json::from_slice(&events.body).expect("one event");
     assert_eq!(event["object"]["apiVersion"], "example.com/v2");
     assert_eq!(event["object"]["metadata"]["name"], "b");
@@ -151,32 +164,40 @@ async fn every_version_is_served_in_discovery_lists_and_watches() {
 
 #[tokio::test]
 async fn other_masters_serve_a_kind_too_and_a_restart_keeps_it() {
-    let first = start().await;
-    let second = start_on(first.store.clone()).await;
-    define(&first).await;
-    let created = second.request(Method::POST, WIDGETS, widget("a", json!({})));
+    let first = start_apiserver().await;
+    let second = start_on_store(first.store.clone()).await;
+    define_widgets(&first).await;
+    let created = second.send_as_admin(Method::POST, WIDGETS, widget("a", json!({})));
     assert_eq!(created.await.status, 201);
     let path = format!("{WIDGETS}/a");
     assert_eq!(
-        first.request(Method::GET, &path, Value::Null).await.status,
+        first
+            .send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .status,
         200
     );
 
     // A new default applies to stored objects as well.
-    let size = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/color";
+    let color_pointer = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/color";
     let definition_path = format!("{DEFINITIONS}/widgets.example.com");
     let mut changed = first
-        .request(Method::GET, &definition_path, Value::Null)
+        .send_as_admin(Method::GET, &definition_path, Value::Null)
         .await
         .json();
-    let (parent, field) = size.rsplit_once('/').expect("a path");
+    let (parent, field) = color_pointer.rsplit_once('/').expect("a path");
     changed.pointer_mut(parent).expect("a schema")[field] =
         json!({"type": "string", "default": "red"});
-    let updated = first.request(Method::PUT, &definition_path, changed).await;
+    let updated = first
+        .send_as_admin(Method::PUT, &definition_path, changed)
+        .await;
     assert_eq!(updated.status, 200, "{:?}", updated.body);
-    let third = start_on(first.store.clone()).await;
+    let third = start_on_store(first.store.clone()).await;
     for c in [&first, &second, &third] {
-        let a = c.request(Method::GET, &path, Value::Null).await.json();
+        let a = c
+            .send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .json();
         assert_eq!(a["spec"], json!({"color": "red", "size": "small"}));
     }
     for c in [first, second, third] {
@@ -185,43 +206,51 @@ async fn other_masters_serve_a_kind_too_and_a_restart_keeps_it() {
 }
 
 #[tokio::test]
-async fn stored_objects_take_over_another_storage_version() {
-    let c = start().await;
-    define(&c).await;
-    let created = c.request(Method::POST, WIDGETS, widget("a", json!({})));
+async fn objects_stay_usable_after_the_storage_version_changes() {
+    let c = start_apiserver().await;
+    define_widgets(&c).await;
+    let created = c.send_as_admin(Method::POST, WIDGETS, widget("a", json!({})));
     assert_eq!(created.await.status, 201);
     let path = format!("{DEFINITIONS}/widgets.example.com");
-    let mut changed = c.request(Method::GET, &path, Value::Null).await.json();
+    let mut changed = c
+        .send_as_admin(Method::GET, &path, Value::Null)
+        .await
+        .json();
     for (version, is_stored) in [(0, false), (1, true)] {
         changed["spec"]["versions"][version]["storage"] = is_stored.into();
     }
-    let updated = c.request(Method::PUT, &path, changed).await;
+    let updated = c.send_as_admin(Method::PUT, &path, changed).await;
     assert_eq!(updated.status, 200, "{:?}", updated.body);
 
     let a = format!("{}/a", WIDGETS.replace("/v1/", "/v2/"));
-    let read = c.request(Method::GET, &a, Value::Null).await.json();
+    let read = c.send_as_admin(Method::GET, &a, Value::Null).await.json();
     assert_eq!(read["apiVersion"], "example.com/v2");
     let patch = json!({"spec": {"size": "large"}});
-    let patched = c.request(Method::PATCH, &a, patch).await;
+    let patched = c.send_as_admin(Method::PATCH, &a, patch).await;
     assert_eq!(patched.status, 200, "{:?}", patched.body);
     c.tasks.stop().await;
 }
 
 #[tokio::test]
-async fn a_deleted_definition_takes_its_objects_along() {
-    let c = start().await;
-    define(&c).await;
-    c.request(Method::POST, WIDGETS, widget("a", json!({})))
+async fn deleting_a_definition_deletes_its_objects() {
+    let c = start_apiserver().await;
+    define_widgets(&c).await;
+    c.send_as_admin(Method::POST, WIDGETS, widget("a", json!({})))
         .await;
     let path = format!("{DEFINITIONS}/widgets.example.com");
     assert_eq!(
-        c.request(Method::DELETE, &path, Value::Null).await.status,
+        c.send_as_admin(Method::DELETE, &path, Value::Null)
+            .await
+            .status,
         200
     );
-    wait_for(&c, &path, 404).await;
-    wait_for(&c, WIDGETS, 404).await;
-    define(&c).await;
-    let list = c.request(Method::GET, WIDGETS, Value::Null).await.json();
+    wait_for_status(&c, &path, 404).await;
+    wait_for_status(&c, WIDGETS, 404).await;
+    define_widgets(&c).await;
+    let list = c
+        .send_as_admin(Method::GET, WIDGETS, Value::Null)
+        .await
+        .json();
     assert_eq!(list["items"], json!([]));
     c.tasks.stop().await;
 }

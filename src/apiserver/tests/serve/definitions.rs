@@ -4,7 +4,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{Cluster, DEADLINE, start};
+use super::{Cluster, DEADLINE, start_apiserver};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
@@ -25,12 +25,16 @@ fn reasons(definition: &Value) -> Value {
 }
 
 /// Waits until the definition has these reasons.
-async fn wait_for(c: &Cluster, plural: &str, expected: Value) {
+async fn wait_for_reasons(c: &Cluster, plural: &str, expected: Value) {
     let path = format!("{DEFINITIONS}/{plural}.example.com");
     let mut observed = Value::Null;
     let reached = async {
         while observed != expected {
-            observed = reasons(&c.request(Method::GET, &path, Value::Null).await.json());
+            observed = reasons(
+                &c.send_as_admin(Method::GET, &path, Value::Null)
+                    .await
+                    .json(),
+            );
         }
     };
     let reached = tokio::time::timeout(DEADLINE, reached).await;
@@ -38,8 +42,8 @@ async fn wait_for(c: &Cluster, plural: &str, expected: Value) {
 }
 
 #[tokio::test]
-async fn names_are_given_to_the_next_when_a_definition_is_deleted() {
-    let c = start().await;
+async fn conflicting_names_are_accepted_once_their_holder_is_deleted() {
+    let c = start_apiserver().await;
     let established =
         json!({"Established": "InitialNamesAccepted", "NamesAccepted": "NoConflicts"});
     for (plural, expected) in [
@@ -50,55 +54,63 @@ async fn names_are_given_to_the_next_when_a_definition_is_deleted() {
         ),
     ] {
         let created = c
-            .request(Method::POST, DEFINITIONS, definition(plural, "A"))
+            .send_as_admin(Method::POST, DEFINITIONS, definition(plural, "A"))
             .await;
         assert_eq!(created.status, 201, "{:?}", created.body);
-        wait_for(&c, plural, expected).await;
+        wait_for_reasons(&c, plural, expected).await;
     }
     let first = format!("{DEFINITIONS}/as.example.com");
     assert_eq!(
-        c.request(Method::DELETE, &first, Value::Null).await.status,
+        c.send_as_admin(Method::DELETE, &first, Value::Null)
+            .await
+            .status,
         200
     );
-    wait_for(&c, "bs", established).await;
+    wait_for_reasons(&c, "bs", established).await;
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn a_deleted_definition_waits_for_the_finalizers_of_its_objects() {
-    let c = start().await;
-    c.request(Method::POST, DEFINITIONS, definition("as", "A"))
+    let c = start_apiserver().await;
+    c.send_as_admin(Method::POST, DEFINITIONS, definition("as", "A"))
         .await;
     let established =
         json!({"Established": "InitialNamesAccepted", "NamesAccepted": "NoConflicts"});
-    wait_for(&c, "as", established).await;
+    wait_for_reasons(&c, "as", established).await;
     let objects = "/apis/example.com/v1/as";
-    let held = json!({"apiVersion": "example.com/v1", "kind": "A",
+    let with_finalizer = json!({"apiVersion": "example.com/v1", "kind": "A",
         "metadata": {"name": "a", "finalizers": ["example.com/held"]}});
-    let created = c.request(Method::POST, objects, held).await;
+    let created = c.send_as_admin(Method::POST, objects, with_finalizer).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
 
     let path = format!("{DEFINITIONS}/as.example.com");
-    let deleted = c.request(Method::DELETE, &path, Value::Null).await;
+    let deleted = c.send_as_admin(Method::DELETE, &path, Value::Null).await;
     assert_eq!(deleted.status, 200);
     let deleting = json!({"Established": "InitialNamesAccepted", "NamesAccepted": "NoConflicts",
         "Terminating": "InstanceDeletionInProgress"});
-    wait_for(&c, "as", deleting).await;
+    wait_for_reasons(&c, "as", deleting).await;
     let applied = json!({"apiVersion": "example.com/v1", "kind": "A"});
     let apply = http::Request::patch(format!("{objects}/new?fieldManager=operator"))
         .header("host", "localhost")
         .header("content-type", "application/apply-patch+yaml")
         .body(http_body_util::Full::new(applied.to_string().into()))
         .expect("a request");
-    let mut sender = c.connect(Some(&c.admin())).await;
+    let mut sender = c.connect(Some(&c.admin_identity())).await;
     let refused = sender.send_request(apply).await.expect("an answer");
     assert_eq!(refused.status(), 403, "an apply creates no more objects");
     let object = format!("{objects}/a");
     let release = json!({"metadata": {"finalizers": null}});
     let released = async {
         // The object is deleted only after the definition's status has changed, so wait for it.
-        while c.request(Method::GET, &path, Value::Null).await.status != 404 {
-            c.request(Method::PATCH, &object, release.clone()).await;
+        while c
+            .send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .status
+            != 404
+        {
+            c.send_as_admin(Method::PATCH, &object, release.clone())
+                .await;
         }
     };
     let released = tokio::time::timeout(DEADLINE, released).await;
@@ -108,41 +120,62 @@ async fn a_deleted_definition_waits_for_the_finalizers_of_its_objects() {
 
 #[tokio::test]
 async fn objects_of_versions_that_are_not_served_are_deleted() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let established =
         json!({"Established": "InitialNamesAccepted", "NamesAccepted": "NoConflicts"});
     let path = format!("{DEFINITIONS}/as.example.com");
     let objects = "/apis/example.com/v1/as";
-    c.request(Method::POST, DEFINITIONS, definition("as", "A"))
+    c.send_as_admin(Method::POST, DEFINITIONS, definition("as", "A"))
         .await;
-    wait_for(&c, "as", established.clone()).await;
+    wait_for_reasons(&c, "as", established.clone()).await;
     let object = json!({"apiVersion": "example.com/v1", "kind": "A", "metadata": {"name": "a"}});
-    assert_eq!(c.request(Method::POST, objects, object).await.status, 201);
-
-    let mut hidden = c.request(Method::GET, &path, Value::Null).await.json();
-    hidden["spec"]["versions"][0]["served"] = false.into();
-    assert_eq!(c.request(Method::PUT, &path, hidden).await.status, 200);
     assert_eq!(
-        c.request(Method::GET, objects, Value::Null).await.status,
+        c.send_as_admin(Method::POST, objects, object).await.status,
+        201
+    );
+
+    let mut hidden = c
+        .send_as_admin(Method::GET, &path, Value::Null)
+        .await
+        .json();
+    hidden["spec"]["versions"][0]["served"] = false.into();
+    assert_eq!(
+        c.send_as_admin(Method::PUT, &path, hidden).await.status,
+        200
+    );
+    assert_eq!(
+        c.send_as_admin(Method::GET, objects, Value::Null)
+            .await
+            .status,
         404
     );
-    c.request(Method::DELETE, &path, Value::Null).await;
-    let deleted = async { while c.request(Method::GET, &path, Value::Null).await.status != 404 {} };
+    c.send_as_admin(Method::DELETE, &path, Value::Null).await;
+    let deleted = async {
+        while c
+            .send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .status
+            != 404
+        {}
+    };
     let deleted = tokio::time::timeout(DEADLINE, deleted).await;
     deleted.expect("the definition is gone");
 
-    c.request(Method::POST, DEFINITIONS, definition("as", "A"))
+    c.send_as_admin(Method::POST, DEFINITIONS, definition("as", "A"))
         .await;
-    wait_for(&c, "as", established).await;
-    let list = c.request(Method::GET, objects, Value::Null).await.json();
+    wait_for_reasons(&c, "as", established).await;
+    let list = c
+        .send_as_admin(Method::GET, objects, Value::Null)
+        .await
+        .json();
     assert_eq!(list["items"], json!([]));
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn the_group_of_a_definition_has_an_apiservice() {
-    let c = start().await;
-    c.request(Method::POST, DEFINITIONS, definition("as", "A"))
+    let c = start_apiserver().await;
+    c.send_as_admin(Method::POST, DEFINITIONS, definition("as", "A"))
         .await;
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
     let (service, definition) = (
@@ -151,18 +184,28 @@ async fn the_group_of_a_definition_has_an_apiservice() {
     );
     let wait_for = async |expected: u16| {
         let reached = async {
-            while c.request(Method::GET, &service, Value::Null).await.status != expected {}
+            while c
+                .send_as_admin(Method::GET, &service, Value::Null)
+                .await
+                .status
+                != expected
+            {}
         };
         let reached = tokio::time::timeout(DEADLINE, reached).await;
         reached.unwrap_or_else(|_| panic!("{service} does not answer {expected}"));
     };
     wait_for(200).await;
-    let created = c.request(Method::GET, &service, Value::Null).await.json();
+    let created = c
+        .send_as_admin(Method::GET, &service, Value::Null)
+        .await
+        .json();
     assert_eq!(created["status"]["conditions"][0]["reason"], "Local");
     // The APIService is recreated after a user deletes it.
-    c.request(Method::DELETE, &service, Value::Null).await;
+    c.send_as_admin(Method::DELETE, &service, Value::Null).await;
     wait_for(200).await;
-    let deleted = c.request(Method::DELETE, &definition, Value::Null).await;
+    let deleted = c
+        .send_as_admin(Method::DELETE, &definition, Value::Null)
+        .await;
     assert_eq!(deleted.status, 200);
     wait_for(404).await;
     c.tasks.stop().await;
@@ -170,7 +213,7 @@ async fn the_group_of_a_definition_has_an_apiservice() {
 
 #[tokio::test]
 async fn a_definition_of_a_built_in_resource_never_touches_its_objects() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let mut roles = definition("clusterroles", "ClusterRole");
     let name = "clusterroles.rbac.authorization.k8s.io";
     roles["metadata"] =
@@ -182,7 +225,7 @@ async fn a_definition_of_a_built_in_resource_never_touches_its_objects() {
         .as_array_mut()
         .expect("a list")
         .push(other);
-    let created = c.request(Method::POST, DEFINITIONS, roles).await;
+    let created = c.send_as_admin(Method::POST, DEFINITIONS, roles).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     let path = format!("{DEFINITIONS}/{name}");
     // The controller refuses the names, but a client can write the status, too.
@@ -190,15 +233,25 @@ async fn a_definition_of_a_built_in_resource_never_touches_its_objects() {
     let established = json!({"type": "Established", "status": "True", "reason": "Forged"});
     let status = json!({"status": {"acceptedNames": names, "conditions": [established]}});
     let forged = c
-        .request(Method::PATCH, &format!("{path}/status"), status)
+        .send_as_admin(Method::PATCH, &format!("{path}/status"), status)
         .await;
     assert_eq!(reasons(&forged.json())["Established"], "Forged");
     let other = "/apis/rbac.authorization.k8s.io/v9/clusterroles";
-    assert_eq!(c.request(Method::GET, other, Value::Null).await.status, 404);
+    assert_eq!(
+        c.send_as_admin(Method::GET, other, Value::Null)
+            .await
+            .status,
+        404
+    );
 
-    c.request(Method::DELETE, &path, Value::Null).await;
-    super::custom_resources::wait_for(&c, &path, 404).await;
+    c.send_as_admin(Method::DELETE, &path, Value::Null).await;
+    super::custom_resources::wait_for_status(&c, &path, 404).await;
     let admin = "/apis/rbac.authorization.k8s.io/v1/clusterroles/cluster-admin";
-    assert_eq!(c.request(Method::GET, admin, Value::Null).await.status, 200);
+    assert_eq!(
+        c.send_as_admin(Method::GET, admin, Value::Null)
+            .await
+            .status,
+        200
+    );
     c.tasks.stop().await;
 }

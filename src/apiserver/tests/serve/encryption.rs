@@ -12,7 +12,7 @@ use kontiki_base::Tasks;
 use kontiki_raft::{Op, Store, Txn};
 use serde_json::{Value, json};
 
-use super::start_on;
+use super::start_on_store;
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
@@ -29,25 +29,25 @@ impl Members for OneMember {
 async fn clients_get_secrets_and_errors_for_damaged_ones() {
     let (dir, tasks) = (tempfile::tempdir().expect("a directory"), Tasks::default());
     let ca = kontiki_pki::Ca::create("peers").expect("a CA");
-    let below: Arc<dyn Store> = Arc::new(kontiki_raft::memory());
+    let raw_store: Arc<dyn Store> = Arc::new(kontiki_raft::memory());
     let open = || {
         let config = EncryptionConfig {
             peer_ca_key_pem: ca.key_pem().to_owned(),
             key_file: dir.path().join("encryption.key"),
-            member: 1,
+            member_id: 1,
             masters: Arc::new(OneMember),
         };
-        EncryptedStore::open(below.clone(), config, &tasks).expect("it opens")
+        EncryptedStore::open(raw_store.clone(), config, &tasks).expect("it opens")
     };
-    let c = start_on(open()).await;
+    let c = start_on_store(open()).await;
     for name in ["a", "b", "c"] {
         let secret = json!({"metadata": {"name": name}, "data": {"x": "MTIzNA=="}});
-        let created = c.request(Method::POST, SECRETS, secret).await;
+        let created = c.send_as_admin(Method::POST, SECRETS, secret).await;
         assert_eq!(created.status, 201, "{:?}", created.body);
     }
     let stored = |name: &str| {
         let key = format!("/registry/core/secrets/default/{name}");
-        let stored = below.get(key.as_bytes(), None).expect("readable");
+        let stored = raw_store.get(key.as_bytes(), None).expect("readable");
         stored.expect("it is stored")
     };
     assert!(!stored("a").value.windows(8).any(|w| w == b"MTIzNA=="));
@@ -56,18 +56,18 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
     let (key, value, ttl) = (stored("b").key, stored("a").value, None);
     let ops = vec![Op::Put { key, value, ttl }];
     let preconditions = Vec::new();
-    let copied = below.txn(Txn { preconditions, ops }).await;
+    let copied = raw_store.txn(Txn { preconditions, ops }).await;
     copied.expect("written");
     c.tasks.stop().await;
 
-    let c = start_on(open()).await;
+    let c = start_on_store(open()).await;
     let a = c
-        .request(Method::GET, &format!("{SECRETS}/a"), Value::Null)
+        .send_as_admin(Method::GET, &format!("{SECRETS}/a"), Value::Null)
         .await;
     assert_eq!(a.json()["data"]["x"], "MTIzNA==");
     for method in [Method::GET, Method::DELETE] {
         let b = c
-            .request(method, &format!("{SECRETS}/b"), Value::Null)
+            .send_as_admin(method, &format!("{SECRETS}/b"), Value::Null)
             .await;
         assert_eq!(b.status, 500, "{:?}", b.body);
         assert_eq!(
@@ -77,7 +77,7 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
         );
     }
     let missing = c
-        .request(Method::GET, &format!("{SECRETS}/d"), Value::Null)
+        .send_as_admin(Method::GET, &format!("{SECRETS}/d"), Value::Null)
         .await;
     assert_eq!(missing.status, 404);
     // Read from the watch cache, then from the store's history.
@@ -85,7 +85,10 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
     let exact = format!("&resourceVersion={revision}&resourceVersionMatch=Exact");
     for query in ["", &exact] {
         let path = format!("{SECRETS}?limit=9{query}");
-        let list = c.request(Method::GET, &path, Value::Null).await.json();
+        let list = c
+            .send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .json();
         let items = list["items"].as_array().expect("a list").iter();
         let names: Vec<&Value> = items.map(|i| &i["metadata"]["name"]).collect();
         assert_eq!(names, ["a", "c"], "{query}");

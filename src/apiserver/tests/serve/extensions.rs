@@ -29,19 +29,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::custom_resources::wait_for;
-use super::tunnels::POD;
-use super::{Cluster, DEADLINE, start};
+use super::custom_resources::wait_for_status;
+use super::tunnels::POD_IP;
+use super::{Cluster, DEADLINE, start_apiserver};
 
 const GROUP_VERSION: &str = "/apis/wardle.example.com/v1alpha1";
 const FLUNDERS: &str = "/apis/wardle.example.com/v1alpha1/namespaces/default/flunders";
 const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-type Answer = Response<BoxBody<Bytes, Infallible>>;
+type ExtensionResponse = Response<BoxBody<Bytes, Infallible>>;
 
 /// A fake extension server with the resource `flunders`, named after upstream's sample API server.
-struct Wardle {
+struct FakeExtensionServer {
     port: u16,
     ca: Ca,
     /// The path and headers of all requests.
@@ -50,16 +50,16 @@ struct Wardle {
     tasks: Tasks,
 }
 
-impl Wardle {
+impl FakeExtensionServer {
     /// Starts the server at the address of the pod. Clients need a certificate of the cluster.
-    async fn start(c: &Cluster) -> Arc<Wardle> {
+    async fn start(c: &Cluster) -> Arc<FakeExtensionServer> {
         let ca = Ca::create("wardle").expect("a CA");
         let profile = Profile::server("wardle", &["wardle.default.svc".into()], &[]);
         let identity = ca.issue(&profile).expect("a certificate");
         let tls = kontiki_pki::tls::server(&identity, c.pki.ca().cert_pem(), &["http/1.1"]);
         let acceptor = TlsAcceptor::from(Arc::new(tls.expect("a configuration")));
-        let listener = TcpListener::bind((POD, 0)).await.expect("a free port");
-        let wardle = Arc::new(Wardle {
+        let listener = TcpListener::bind((POD_IP, 0)).await.expect("a free port");
+        let wardle = Arc::new(FakeExtensionServer {
             port: listener.local_addr().expect("bound").port(),
             ca,
             requests: Mutex::default(),
@@ -78,7 +78,7 @@ impl Wardle {
                     let certificates = stream.get_ref().1.peer_certificates();
                     assert!(certificates.is_some(), "a client without a certificate");
                     let service = service_fn(move |request| {
-                        let answer = server.answer(request);
+                        let answer = server.respond(request);
                         std::future::ready(Ok::<_, Infallible>(answer))
                     });
                     let connection = hyper::server::conn::http1::Builder::new();
@@ -90,7 +90,7 @@ impl Wardle {
         wardle
     }
 
-    fn answer(&self, mut request: Request<Incoming>) -> Answer {
+    fn respond(&self, mut request: Request<Incoming>) -> ExtensionResponse {
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let sent = (uri.to_string(), request.headers().clone());
         self.requests.lock().push(sent);
@@ -167,10 +167,10 @@ impl Wardle {
 
     /// Installs the server: its Service, and its APIService.
     async fn install(&self, c: &Cluster, tasks: &Tasks) {
-        c.put_pod(0).await;
+        c.create_node_and_pod(0).await;
         c.open_tunnel(tasks).await;
         let create = async |path: &str, object: Value| {
-            let created = c.request(Method::POST, path, object).await;
+            let created = c.send_as_admin(Method::POST, path, object).await;
             assert_eq!(created.status, 201, "{:?}", created.body);
             assert!(created.headers.get("warning").is_none());
         };
@@ -192,7 +192,7 @@ impl Wardle {
             .windows(address.len())
             .position(|w| w == address.as_bytes());
         let at = at.expect("it has the address");
-        value[at..at + address.len()].copy_from_slice(POD.to_string().as_bytes());
+        value[at..at + address.len()].copy_from_slice(POD_IP.to_string().as_bytes());
         let op = Op::Put {
             key: key.into(),
             value: value.into(),
@@ -209,11 +209,11 @@ impl Wardle {
         });
         let metadata = json!({"name": "v1alpha1.wardle.example.com"});
         create(API_SERVICES, json!({"metadata": metadata, "spec": spec})).await;
-        wait_for(c, FLUNDERS, 200).await;
+        wait_for_status(c, FLUNDERS, 200).await;
     }
 
     /// The headers of the last request for a path.
-    fn headers(&self, path: &str) -> HeaderMap {
+    fn last_request_headers(&self, path: &str) -> HeaderMap {
         let requests = self.requests.lock();
         let (_, headers) = requests
             .iter()
@@ -225,15 +225,15 @@ impl Wardle {
 
 impl Cluster {
     /// The version of the group in aggregated discovery, and the position of the group.
-    async fn discovered(&self) -> (Value, usize) {
+    async fn discovery_entry_and_position(&self) -> (Value, usize) {
         let request = Request::get("/apis")
             .header("host", "localhost")
             .header("accept", AGGREGATED)
             .body(Full::default())
             .expect("a request");
-        let mut sender = self.connect(Some(&self.admin())).await;
-        let answer = sender.send_request(request).await.expect("an answer");
-        let body = answer
+        let mut sender = self.connect(Some(&self.admin_identity())).await;
+        let response = sender.send_request(request).await.expect("an answer");
+        let body = response
             .into_body()
             .collect()
             .await
@@ -253,7 +253,7 @@ impl Cluster {
     async fn wait_for_freshness(&self, freshness: &str) -> Value {
         let reached = async {
             loop {
-                let (version, _) = self.discovered().await;
+                let (version, _) = self.discovery_entry_and_position().await;
                 if version["freshness"] == freshness {
                     return version;
                 }
@@ -263,19 +263,25 @@ impl Cluster {
         reached.unwrap_or_else(|_| panic!("the freshness never became {freshness}"))
     }
 
-    async fn available(&self) -> Value {
+    async fn available_condition(&self) -> Value {
         let path = format!("{API_SERVICES}/v1alpha1.wardle.example.com");
-        let service = self.request(Method::GET, &path, Value::Null).await.json();
+        let service = self
+            .send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .json();
         service["status"]["conditions"][0].clone()
     }
 }
 
 #[tokio::test]
 async fn requests_reach_the_extension_server_with_the_identity_of_the_user() {
-    let (c, tasks) = (start().await, Tasks::default());
-    let wardle = Wardle::start(&c).await;
+    let (c, tasks) = (start_apiserver().await, Tasks::default());
+    let wardle = FakeExtensionServer::start(&c).await;
     wardle.install(&c, &tasks).await;
-    assert_eq!(c.available().await["message"], "all checks passed");
+    assert_eq!(
+        c.available_condition().await["message"],
+        "all checks passed"
+    );
 
     let path = format!("{FLUNDERS}?fieldManager=x");
     let request = Request::post(&path)
@@ -285,12 +291,12 @@ async fn requests_reach_the_extension_server_with_the_identity_of_the_user() {
         .header("authorization", "Basic c2VjcmV0")
         .body(Full::new(Bytes::from_static(b"{\"kind\":\"Flunder\"}")))
         .expect("a request");
-    let mut sender = c.connect(Some(&c.admin())).await;
-    let answer = sender.send_request(request).await.expect("an answer");
-    assert_eq!(answer.status(), 201);
-    let body = answer.into_body().collect().await.expect("a body");
+    let mut sender = c.connect(Some(&c.admin_identity())).await;
+    let response = sender.send_request(request).await.expect("an answer");
+    assert_eq!(response.status(), 201);
+    let body = response.into_body().collect().await.expect("a body");
     assert_eq!(&*body.to_bytes(), b"{\"kind\":\"Flunder\"}");
-    let sent = wardle.headers(&path);
+    let sent = wardle.last_request_headers(&path);
     assert_eq!(sent["x-remote-user"], "kubernetes-admin");
     let groups: Vec<_> = sent.get_all("x-remote-group").iter().collect();
     assert_eq!(groups, ["system:masters", "system:authenticated"]);
@@ -309,12 +315,12 @@ async fn requests_reach_the_extension_server_with_the_identity_of_the_user() {
             .iter()
             .any(|(path, _)| *path == secret)
     );
-    let climbing = format!("{FLUNDERS}/f/status/..%2f../secrets");
-    let refused = c.request(Method::GET, &climbing, Value::Null).await;
+    let traversal = format!("{FLUNDERS}/f/status/..%2f../secrets");
+    let refused = c.send_as_admin(Method::GET, &traversal, Value::Null).await;
     assert_eq!(refused.status, 400);
 
     let moved = format!("{FLUNDERS}/moved");
-    let moved = c.request(Method::GET, &moved, Value::Null).await;
+    let moved = c.send_as_admin(Method::GET, &moved, Value::Null).await;
     assert_eq!((moved.status, moved.headers.get("location")), (502, None));
 
     // In-process components reach the extension server, too.
@@ -328,7 +334,7 @@ async fn requests_reach_the_extension_server_with_the_identity_of_the_user() {
         namespace: "default".into(),
         ..ListParams::default()
     };
-    let api = &c.running.in_process;
+    let api = &c.server.in_process;
     let page = api.list(flunders, params.clone()).await.expect("a list");
     assert_eq!((page.items.len(), &*page.resource_version), (1, "7"));
     params.namespace = "other".into();
@@ -339,25 +345,28 @@ async fn requests_reach_the_extension_server_with_the_identity_of_the_user() {
 
 #[tokio::test]
 async fn watches_and_upgrades_pass_through() {
-    let (c, tasks) = (start().await, Tasks::default());
-    let wardle = Wardle::start(&c).await;
+    let (c, tasks) = (start_apiserver().await, Tasks::default());
+    let wardle = FakeExtensionServer::start(&c).await;
     wardle.install(&c, &tasks).await;
     let watch = Request::get(format!("{FLUNDERS}?watch=1")).header("host", "localhost");
     let watch = watch.body(Full::default());
-    let mut sender = c.connect(Some(&c.admin())).await;
-    let answer = sender.send_request(watch.expect("a request")).await;
-    let mut events = answer.expect("an answer").into_body();
+    let mut sender = c.connect(Some(&c.admin_identity())).await;
+    let response = sender.send_request(watch.expect("a request")).await;
+    let mut events = response.expect("an answer").into_body();
     let first = tokio::time::timeout(DEADLINE, events.frame()).await;
     let first = first.expect("it does not wait for the end");
     let first = first.expect("an event").expect("an event").into_data();
     let event: Value = serde_json::from_slice(&first.expect("data")).expect("an event");
     assert_eq!(event["type"], "ADDED");
 
-    let admin = c.admin();
+    let admin = c.admin_identity();
     let tls = kontiki_pki::tls::client(c.pki.ca().cert_pem(), Some(&admin), &["http/1.1"]);
     let connector = TlsConnector::from(Arc::new(tls.expect("a configuration")));
     let name = ServerName::try_from("127.0.0.1").expect("a name");
-    let mut stream = connector.connect(name, c.tcp().await).await.expect("TLS");
+    let mut stream = connector
+        .connect(name, c.connect_tcp().await)
+        .await
+        .expect("TLS");
     let request = format!(
         "GET {FLUNDERS}/f/echo HTTP/1.1\r\nhost: x\r\nconnection: Upgrade\r\nupgrade: echo\r\n\r\n"
     );
@@ -386,45 +395,51 @@ async fn watches_and_upgrades_pass_through() {
 
 #[tokio::test]
 async fn discovery_shows_extension_servers_and_does_not_wait_for_them() {
-    let (c, tasks) = (start().await, Tasks::default());
-    let wardle = Wardle::start(&c).await;
+    let (c, tasks) = (start_apiserver().await, Tasks::default());
+    let wardle = FakeExtensionServer::start(&c).await;
     wardle.install(&c, &tasks).await;
     let version = c.wait_for_freshness("Current").await;
     assert_eq!(version["resources"][0]["resource"], "flunders");
-    let (_, at) = c.discovered().await;
-    let groups = c.request(Method::GET, "/apis", Value::Null).await.json();
+    let (_, at) = c.discovery_entry_and_position().await;
+    let groups = c
+        .send_as_admin(Method::GET, "/apis", Value::Null)
+        .await
+        .json();
     assert_eq!(groups["groups"][at]["name"], "wardle.example.com");
     assert_eq!(
         groups["groups"][at + 1]["name"],
         "storage.k8s.io",
         "by priority"
     );
-    let group = c.request(Method::GET, "/apis/wardle.example.com", Value::Null);
+    let group = c.send_as_admin(Method::GET, "/apis/wardle.example.com", Value::Null);
     assert_eq!(
         group.await.json()["preferredVersion"]["version"],
         "v1alpha1"
     );
     let resources = c
-        .request(Method::GET, GROUP_VERSION, Value::Null)
+        .send_as_admin(Method::GET, GROUP_VERSION, Value::Null)
         .await
         .json();
     assert_eq!(resources["resources"][0]["kind"], "Flunder");
     let index = c
-        .request(Method::GET, "/openapi/v3", Value::Null)
+        .send_as_admin(Method::GET, "/openapi/v3", Value::Null)
         .await
         .json();
     let document = &index["paths"]["apis/wardle.example.com/v1alpha1"]["serverRelativeURL"];
     let document = document.as_str().expect("a path");
-    let document = c.request(Method::GET, document, Value::Null).await.json();
+    let document = c
+        .send_as_admin(Method::GET, document, Value::Null)
+        .await
+        .json();
     assert_eq!(document["openapi"], "3.0.0");
 
     wardle.is_broken.store(true, Ordering::SeqCst);
     let path = format!("{API_SERVICES}/v1alpha1.wardle.example.com");
     // Any change of the APIService triggers an availability check.
     let touched = json!({"metadata": {"labels": {"a": "b"}}});
-    c.request(Method::PATCH, &path, touched).await;
-    wait_for(&c, FLUNDERS, 503).await;
-    let condition = c.available().await;
+    c.send_as_admin(Method::PATCH, &path, touched).await;
+    wait_for_status(&c, FLUNDERS, 503).await;
+    let condition = c.available_condition().await;
     assert_eq!(condition["reason"], "FailedDiscoveryCheck");
     let why = condition["message"].as_str().expect("a message");
     assert!(
@@ -440,12 +455,14 @@ async fn discovery_shows_extension_servers_and_does_not_wait_for_them() {
     );
 
     wardle.is_broken.store(false, Ordering::SeqCst);
-    wait_for(&c, FLUNDERS, 200).await;
+    wait_for_status(&c, FLUNDERS, 200).await;
     c.wait_for_freshness("Current").await;
     assert_eq!(
-        c.request(Method::DELETE, &path, Value::Null).await.status,
+        c.send_as_admin(Method::DELETE, &path, Value::Null)
+            .await
+            .status,
         200
     );
-    wait_for(&c, GROUP_VERSION, 404).await;
+    wait_for_status(&c, GROUP_VERSION, 404).await;
     c.tasks.stop().await;
 }

@@ -6,13 +6,13 @@ use std::path::Path;
 use super::*;
 
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1";
-const OTHER: &str = "https://kubernetes.other.example.com";
+const EXTERNAL_ISSUER_URL: &str = "https://kubernetes.other.example.com";
 
 /// A configuration that trusts the issuer and gives its users this prefix.
 fn configuration(issuer: &Cluster, prefix: &str) -> String {
-    let address = issuer.running.local_addresses[0];
+    let address = issuer.server.local_addresses[0];
     let source = json!({
-        "url": OTHER, "audiences": ["kontiki"], "certificateAuthority": issuer.pki.ca().cert_pem(),
+        "url": EXTERNAL_ISSUER_URL, "audiences": ["kontiki"], "certificateAuthority": issuer.pki.ca().cert_pem(),
         "discoveryURL": format!("https://{address}/.well-known/openid-configuration"),
     });
     let mappings = json!({"username": {"claim": "sub", "prefix": prefix}});
@@ -23,7 +23,7 @@ fn configuration(issuer: &Cluster, prefix: &str) -> String {
 }
 
 /// Replaces the file atomically, because the server may read it at any time.
-fn write(path: &Path, text: &str) {
+fn write_atomically(path: &Path, text: &str) {
     let new = path.with_extension("new");
     std::fs::write(&new, text).expect("written");
     std::fs::rename(new, path).expect("renamed");
@@ -33,22 +33,25 @@ fn write(path: &Path, text: &str) {
 async fn start_issuer() -> (Cluster, String) {
     let memory = Arc::new(kontiki_raft::memory());
     let issuer = start_configured(memory, |c| {
-        c.service_account_issuer = TokenIssuer::new(OTHER);
+        c.service_account_issuer = TokenIssuer::new(EXTERNAL_ISSUER_URL);
     })
     .await;
     let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "system:service-account-issuer-discovery"});
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
         "metadata": {"name": "public"}, "roleRef": role, "subjects": [{"kind": "Group", "name": "system:unauthenticated"}]});
     let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
-    let bound = issuer.request(Method::POST, bindings, binding).await;
+    let bound = issuer.send_as_admin(Method::POST, bindings, binding).await;
     assert_eq!(bound.status, 201, "{:?}", bound.body);
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "jane"}});
-    issuer.request(Method::POST, accounts, account).await;
+    issuer.send_as_admin(Method::POST, accounts, account).await;
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"audiences": ["kontiki"]}});
     let path = format!("{accounts}/jane/token");
-    let issued = issuer.request(Method::POST, &path, request).await.json();
+    let issued = issuer
+        .send_as_admin(Method::POST, &path, request)
+        .await
+        .json();
     let token = issued["status"]["token"].as_str().expect("a token");
     let token = token.to_owned();
     (issuer, token)
@@ -59,7 +62,7 @@ async fn users_log_in_with_tokens_of_another_issuer() {
     let (issuer, token) = start_issuer().await;
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("authentication.yaml");
-    write(&path, &configuration(&issuer, "other:"));
+    write_atomically(&path, &configuration(&issuer, "other:"));
     let memory = Arc::new(kontiki_raft::memory());
     let file = path.clone();
     let c = start_configured(memory, |c| c.authentication_config = Some(file)).await;
@@ -68,7 +71,7 @@ async fn users_log_in_with_tokens_of_another_issuer() {
     let name = async || {
         let path = format!("{REVIEWS}/selfsubjectreviews");
         let body = review.to_string();
-        let response = c.send_as(None, Some(&token), Method::POST, &path, body);
+        let response = c.send_with_token(None, Some(&token), Method::POST, &path, body);
         let response = response.await.json();
         response["status"]["userInfo"]["username"]
             .as_str()
@@ -89,7 +92,7 @@ async fn users_log_in_with_tokens_of_another_issuer() {
     let token_review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
     let path_of_reviews = format!("{REVIEWS}/tokenreviews");
     let reviewed = c
-        .request(Method::POST, &path_of_reviews, token_review)
+        .send_as_admin(Method::POST, &path_of_reviews, token_review)
         .await;
     let status = &reviewed.json()["status"];
     assert_eq!(status["authenticated"], true, "{status}");
@@ -99,7 +102,7 @@ async fn users_log_in_with_tokens_of_another_issuer() {
         (200, 401)
     );
 
-    write(&path, "jwt: [{}]");
+    write_atomically(&path, "jwt: [{}]");
     let refused = async {
         let name = "automatic_reloads_total{status=\"failure\"} 1";
         while !c.metrics.encode().contains(name) {
@@ -113,7 +116,7 @@ async fn users_log_in_with_tokens_of_another_issuer() {
         Some("other:system:serviceaccount:default:jane"),
         "the earlier version is in force"
     );
-    write(&path, &configuration(&issuer, "new:"));
+    write_atomically(&path, &configuration(&issuer, "new:"));
     wait_for_name("new:system:serviceaccount:default:jane").await;
     c.tasks.stop().await;
     issuer.tasks.stop().await;

@@ -8,15 +8,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use kontiki_api::ApiError;
-use kontiki_apiserver::endpoints::{EndpointRequest, EndpointResponse, Endpoints};
+use kontiki_apiserver::custom_endpoints::{EndpointRequest, EndpointResponse, Endpoints};
 use kontiki_pki::Profile;
 use serde_json::{Value, json};
 
-use super::{Cluster, start_with};
+use super::{Cluster, start_with_endpoints};
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
-const INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
-const SERVERS: &str = "/kontiki/v1/servers";
+const CLUSTER_INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
+const JOIN_MASTER_PATH: &str = "/kontiki/v1/servers";
 const MASTER_JOIN_GROUP: &str = "system:bootstrappers:kontiki:server";
 
 /// Endpoints that echo the request. The path `stream` returns a stream, and `broken` a stream that fails.
@@ -24,15 +24,15 @@ struct Echo;
 
 #[async_trait]
 impl Endpoints for Echo {
-    async fn answer(&self, call: EndpointRequest) -> Result<EndpointResponse, ApiError> {
+    async fn handle(&self, call: EndpointRequest) -> Result<EndpointResponse, ApiError> {
         let broken = call.path == "broken";
         if broken || call.path == "stream" {
-            let mut pieces = vec![Ok("one ".into()), Ok("two".into())];
+            let mut chunks = vec![Ok("one ".into()), Ok("two".into())];
             if broken {
-                pieces.push(Err("the disk is gone".into()));
+                chunks.push(Err("the disk is gone".into()));
             }
-            let pieces = Box::pin(futures::stream::iter(pieces));
-            return Ok(EndpointResponse::stream("application/octet-stream", pieces));
+            let chunks = Box::pin(futures::stream::iter(chunks));
+            return Ok(EndpointResponse::stream("application/octet-stream", chunks));
         }
         if call.path == "refused" {
             return Err(ApiError::bad_request("not now"));
@@ -44,19 +44,19 @@ impl Endpoints for Echo {
     }
 }
 
-async fn start() -> Cluster {
-    start_with(Arc::new(kontiki_raft::memory()), Some(Arc::new(Echo))).await
+async fn start_with_echo_endpoints() -> Cluster {
+    start_with_endpoints(Arc::new(kontiki_raft::memory()), Some(Arc::new(Echo))).await
 }
 
 /// Creates the Secret of a bootstrap token `ID.SECRET` with additional data.
-async fn token(c: &Cluster, token: &str, more: &[(&str, &str)]) {
+async fn create_token_secret(c: &Cluster, token: &str, extra_data: &[(&str, &str)]) {
     let (id, secret) = token.split_once('.').expect("a token");
     let mut data = vec![
         ("token-id", id),
         ("token-secret", secret),
         ("usage-bootstrap-authentication", "true"),
     ];
-    data.extend(more);
+    data.extend(extra_data);
     let data: serde_json::Map<String, Value> = data
         .into_iter()
         .map(|(k, v)| (k.to_owned(), STANDARD.encode(v).into()))
@@ -65,11 +65,11 @@ async fn token(c: &Cluster, token: &str, more: &[(&str, &str)]) {
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": format!("bootstrap-token-{id}")}, "data": data,
     });
-    let a = c.request(Method::POST, SECRETS, body).await;
+    let a = c.send_as_admin(Method::POST, SECRETS, body).await;
     assert_eq!(a.status, 201, "{:?}", a.body);
 }
 
-fn message(a: &super::Answer) -> String {
+fn message(a: &super::TestResponse) -> String {
     let v = a.json();
     assert_eq!(v["kind"], "Status", "{v}");
     v["message"].as_str().expect("a message").to_owned()
@@ -77,17 +77,23 @@ fn message(a: &super::Answer) -> String {
 
 #[tokio::test]
 async fn bootstrap_tokens_allow_only_what_joining_needs() {
-    let c = start().await;
+    let c = start_with_echo_endpoints().await;
     let (worker, server) = ("aaaaaa.0123456789abcdef", "bbbbbb.0123456789abcdef");
-    token(&c, worker, &[]).await;
-    token(&c, server, &[("auth-extra-groups", MASTER_JOIN_GROUP)]).await;
+    create_token_secret(&c, worker, &[]).await;
+    create_token_secret(&c, server, &[("auth-extra-groups", MASTER_JOIN_GROUP)]).await;
     let post = async |t: &str| {
-        c.send_as(None, Some(t), Method::POST, SERVERS, r#"{"name":"m2"}"#)
-            .await
+        c.send_with_token(
+            None,
+            Some(t),
+            Method::POST,
+            JOIN_MASTER_PATH,
+            r#"{"name":"m2"}"#,
+        )
+        .await
     };
-    let taken = post(server).await;
-    assert_eq!(taken.status, 200, "{:?}", taken.body);
-    let observed = taken.json();
+    let accepted = post(server).await;
+    assert_eq!(accepted.status, 200, "{:?}", accepted.body);
+    let observed = accepted.json();
     assert_eq!(observed["user"], "system:bootstrap:bbbbbb");
     assert_eq!(observed["body"], r#"{"name":"m2"}"#);
     assert!(
@@ -111,7 +117,9 @@ async fn bootstrap_tokens_allow_only_what_joining_needs() {
         "/kontiki/v1/snapshot",
         "/metrics",
     ] {
-        let a = c.send_as(None, Some(server), Method::GET, path, "").await;
+        let a = c
+            .send_with_token(None, Some(server), Method::GET, path, "")
+            .await;
         assert_eq!(a.status, 403, "{path}");
     }
     c.tasks.stop().await;
@@ -119,19 +127,21 @@ async fn bootstrap_tokens_allow_only_what_joining_needs() {
 
 #[tokio::test]
 async fn wrong_expired_and_deleted_bootstrap_tokens_are_refused() {
-    let c = start().await;
+    let c = start_with_echo_endpoints().await;
     let server = ("auth-extra-groups", MASTER_JOIN_GROUP);
     let expired = "aaaaaa.0123456789abcdef";
-    token(
+    create_token_secret(
         &c,
         expired,
         &[server, ("expiration", "2020-01-01T00:00:00Z")],
     )
     .await;
     let deleted = "bbbbbb.0123456789abcdef";
-    token(&c, deleted, &[server]).await;
+    create_token_secret(&c, deleted, &[server]).await;
     let post = async |t: &str| {
-        let a = c.send_as(None, Some(t), Method::POST, SERVERS, "{}").await;
+        let a = c
+            .send_with_token(None, Some(t), Method::POST, JOIN_MASTER_PATH, "{}")
+            .await;
         (a.status, message(&a))
     };
     let (status, why) = post(expired).await;
@@ -141,7 +151,7 @@ async fn wrong_expired_and_deleted_bootstrap_tokens_are_refused() {
     let wrong = post("aaaaaa.0123456789abcdee").await;
     assert_eq!(wrong, (401, "Unauthorized".into()));
     let path = format!("{SECRETS}/bootstrap-token-bbbbbb");
-    c.request(Method::DELETE, &path, Value::Null).await;
+    c.send_as_admin(Method::DELETE, &path, Value::Null).await;
     assert_eq!(post(deleted).await, (401, "Unauthorized".into()));
     assert_eq!(post("cccccc.0123456789abcdef").await, wrong);
     c.tasks.stop().await;
@@ -149,8 +159,11 @@ async fn wrong_expired_and_deleted_bootstrap_tokens_are_refused() {
 
 #[tokio::test]
 async fn anonymous_access_to_cluster_info_depends_on_its_role() {
-    let c = start().await;
-    assert_eq!(c.send(None, Method::GET, INFO, "").await.status, 403);
+    let c = start_with_echo_endpoints().await;
+    assert_eq!(
+        c.send(None, Method::GET, CLUSTER_INFO, "").await.status,
+        403
+    );
     // Administrators can delete the binding that allows it.
     let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/kube-public";
     let version = "rbac.authorization.k8s.io/v1";
@@ -160,9 +173,12 @@ async fn anonymous_access_to_cluster_info_depends_on_its_role() {
         "roleRef": {"kind": "Role", "name": "info"}, "subjects": [{"kind": "User", "name": "system:anonymous"}]});
     for (plural, object) in [("roles", role), ("rolebindings", binding)] {
         let path = format!("{rbac}/{plural}");
-        assert_eq!(c.request(Method::POST, &path, object).await.status, 201);
+        assert_eq!(
+            c.send_as_admin(Method::POST, &path, object).await.status,
+            201
+        );
     }
-    let a = c.send(None, Method::GET, INFO, "").await;
+    let a = c.send(None, Method::GET, CLUSTER_INFO, "").await;
     assert_eq!(a.status, 200, "{:?}", a.body);
     let text = a.json()["data"]["kubeconfig"]
         .as_str()
@@ -180,11 +196,11 @@ async fn anonymous_access_to_cluster_info_depends_on_its_role() {
     assert_eq!(ca, c.pki.ca().cert_pem().as_bytes());
     assert_eq!(
         cluster["server"],
-        format!("https://{}", c.running.local_addresses[0])
+        format!("https://{}", c.server.local_addresses[0])
     );
     for (method, path) in [
         (Method::GET, "/api/v1/namespaces/kube-public/configmaps"),
-        (Method::DELETE, INFO),
+        (Method::DELETE, CLUSTER_INFO),
         (
             Method::GET,
             "/api/v1/namespaces/kube-system/configmaps/cluster-info",
@@ -198,9 +214,9 @@ async fn anonymous_access_to_cluster_info_depends_on_its_role() {
 
 #[tokio::test]
 async fn kontikis_endpoints_are_for_administrators() {
-    let c = start().await;
+    let c = start_with_echo_endpoints().await;
     let a = c
-        .request(
+        .send_as_admin(
             Method::DELETE,
             "/kontiki/v1/members/m%201?force=a%26b",
             Value::Null,
@@ -216,19 +232,19 @@ async fn kontikis_endpoints_are_for_administrators() {
         )
     );
     let streamed = c
-        .request(Method::GET, "/kontiki/v1/stream", Value::Null)
+        .send_as_admin(Method::GET, "/kontiki/v1/stream", Value::Null)
         .await;
     assert_eq!(&streamed.body[..], b"one two");
     assert_eq!(streamed.headers["content-type"], "application/octet-stream");
     let refused = c
-        .request(Method::GET, "/kontiki/v1/refused", Value::Null)
+        .send_as_admin(Method::GET, "/kontiki/v1/refused", Value::Null)
         .await;
     assert_eq!(
         (refused.status, message(&refused).as_str()),
         (400, "not now")
     );
     let long = c
-        .request(Method::POST, "/kontiki/v1/long", json!("x".repeat(2 << 20)))
+        .send_as_admin(Method::POST, "/kontiki/v1/long", json!("x".repeat(2 << 20)))
         .await;
     assert_eq!(long.status, 413);
     // Other spellings of the path are refused as well, and so are nodes.
@@ -236,7 +252,7 @@ async fn kontikis_endpoints_are_for_administrators() {
     let node = c.pki.ca().issue(&node).expect("a certificate");
     for (method, path, refusal) in [
         (Method::GET, "/kontiki/v1/members", 403),
-        (Method::POST, SERVERS, 403),
+        (Method::POST, JOIN_MASTER_PATH, 403),
         (Method::GET, "//kontiki/v1/members", 400),
         (Method::GET, "/kontiki/v1", 403),
     ] {
@@ -248,16 +264,16 @@ async fn kontikis_endpoints_are_for_administrators() {
 
 #[tokio::test]
 async fn clients_notice_an_incomplete_stream() {
-    let c = start().await;
-    let mut sender = c.connect(Some(&c.admin())).await;
+    let c = start_with_echo_endpoints().await;
+    let mut sender = c.connect(Some(&c.admin_identity())).await;
     let request = http::Request::get("/kontiki/v1/broken")
         .header("host", "localhost")
         .body(http_body_util::Full::default())
         .expect("a request");
-    let whole = match sender.send_request(request).await {
+    let body = match sender.send_request(request).await {
         Ok(answer) => http_body_util::BodyExt::collect(answer.into_body()).await,
         Err(e) => Err(e),
     };
-    assert!(whole.is_err(), "{whole:?}");
+    assert!(body.is_err(), "{body:?}");
     c.tasks.stop().await;
 }

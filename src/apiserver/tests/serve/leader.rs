@@ -8,8 +8,8 @@ use kontiki_apiserver::Leader;
 use kontiki_reconcile::{CallError, Client, DeleteOptions};
 use serde_json::Value;
 
-use super::masters::{client, two};
-use super::{configmap, start};
+use super::masters::{in_process_client, start_two_masters};
+use super::{configmap, start_apiserver};
 
 /// The leader of a term.
 pub(super) fn leader(cluster: &str, term: u64) -> Leader {
@@ -22,10 +22,17 @@ pub(super) fn leader(cluster: &str, term: u64) -> Leader {
 
 #[tokio::test]
 async fn the_fence_of_a_restored_snapshot_is_ignored() {
-    let a = start().await;
-    a.running.lead(&leader("old", 9)).await.expect("it leads");
+    let a = start_apiserver().await;
+    a.server
+        .acquire_fence(&leader("old", 9))
+        .await
+        .expect("it leads");
     // A restored snapshot has the data of the old cluster, but Raft terms start at 1 again.
-    let api = a.running.lead(&leader("new", 2)).await.expect("it leads");
+    let api = a
+        .server
+        .acquire_fence(&leader("new", 2))
+        .await
+        .expect("it leads");
     Client::new(api, "loop")
         .create(known::configmaps(), "default", &configmap("mine"))
         .await
@@ -35,30 +42,39 @@ async fn the_fence_of_a_restored_snapshot_is_ignored() {
 
 #[tokio::test]
 async fn a_leader_without_controllers_is_not_ready() {
-    let (a, b, _) = two().await;
+    let (a, b, _) = start_two_masters().await;
     let path = "/readyz/scheduler-and-controllers";
-    a.running
+    a.server
         .set_controllers_failure(Some("the disk is full".into()));
-    let ready = a.request(Method::GET, "/readyz", Value::Null).await;
+    let ready = a.send_as_admin(Method::GET, "/readyz", Value::Null).await;
     let text = String::from_utf8_lossy(&ready.body).into_owned();
     assert_eq!(ready.status, 500);
     assert!(
         text.contains("[-]scheduler-and-controllers failed"),
         "{text}"
     );
-    let why = a.request(Method::GET, path, Value::Null).await;
+    let why = a.send_as_admin(Method::GET, path, Value::Null).await;
     assert!(String::from_utf8_lossy(&why.body).contains("the disk is full"));
     // The leader is still live, and the other masters are ready.
     for alive in ["/livez", "/livez/etcd"] {
-        assert_eq!(a.request(Method::GET, alive, Value::Null).await.status, 200);
+        assert_eq!(
+            a.send_as_admin(Method::GET, alive, Value::Null)
+                .await
+                .status,
+            200
+        );
     }
     assert_eq!(
-        b.request(Method::GET, "/readyz", Value::Null).await.status,
+        b.send_as_admin(Method::GET, "/readyz", Value::Null)
+            .await
+            .status,
         200
     );
-    a.running.set_controllers_failure(None);
+    a.server.set_controllers_failure(None);
     assert_eq!(
-        a.request(Method::GET, "/readyz", Value::Null).await.status,
+        a.send_as_admin(Method::GET, "/readyz", Value::Null)
+            .await
+            .status,
         200
     );
     a.tasks.stop().await;
@@ -67,14 +83,22 @@ async fn a_leader_without_controllers_is_not_ready() {
 
 #[tokio::test]
 async fn controllers_of_a_former_leader_cannot_write() {
-    let (a, b, _) = two().await;
-    let old = a.running.lead(&leader("c", 1)).await.expect("it leads");
+    let (a, b, _) = start_two_masters().await;
+    let old = a
+        .server
+        .acquire_fence(&leader("c", 1))
+        .await
+        .expect("it leads");
     let old = Client::new(old, "loop");
     let created = old
         .create(known::configmaps(), "default", &configmap("mine"))
         .await
         .expect("it leads");
-    let new = b.running.lead(&leader("c", 2)).await.expect("it leads now");
+    let new = b
+        .server
+        .acquire_fence(&leader("c", 2))
+        .await
+        .expect("it leads now");
     let new = Client::new(new, "loop");
     let create = old
         .create(known::configmaps(), "default", &configmap("late"))
@@ -109,10 +133,10 @@ async fn controllers_of_a_former_leader_cannot_write() {
         .await
         .expect("the new leader writes");
     // A late call of the former leader is refused.
-    let late = a.running.lead(&leader("c", 1)).await.map(drop);
+    let late = a.server.acquire_fence(&leader("c", 1)).await.map(drop);
     assert!(late.is_err_and(|e| e.is_conflict()));
     // Other clients write through any master.
-    client(&a)
+    in_process_client(&a)
         .create(known::configmaps(), "default", &configmap("other"))
         .await
         .expect("written");

@@ -22,21 +22,21 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::addresses::start_in;
+use super::addresses::start_with_ranges;
 use super::leader::leader;
-use super::{CONFIGMAPS, Cluster, DEADLINE, configmap, start_on};
+use super::{CONFIGMAPS, Cluster, DEADLINE, configmap, start_on_store};
 
 /// A wrapper of the shared store for one master. It can delay changes or simulate the loss of the quorum.
-pub(super) struct View {
+pub(super) struct LaggingStore {
     store: Arc<MemoryStore>,
-    shared: Arc<ViewState>,
+    shared: Arc<LaggingStoreState>,
 }
 
 /// The delayed changes and the injected fault of one master.
 #[derive(Default)]
-struct ViewState {
+struct LaggingStoreState {
     /// Whether changes are delayed until a read needs them.
-    held: AtomicBool,
+    is_delaying: AtomicBool,
     fault: AtomicU8,
     state: Mutex<AppliedChanges>,
 }
@@ -45,59 +45,59 @@ struct ViewState {
 #[derive(Default)]
 struct AppliedChanges {
     applied: Revision,
-    waiting: Vec<Vec<Arc<Change>>>,
+    delayed: Vec<Vec<Arc<Change>>>,
     observer: Option<Arc<dyn Observer>>,
 }
 
 /// No quorum: reads and writes fail.
-const CUT_OFF: u8 = 1;
+const NO_QUORUM: u8 = 1;
 /// Writes succeed, but their responses are lost.
-const ANSWERS_LOST: u8 = 2;
+const RESPONSES_LOST: u8 = 2;
 /// Reads never return.
-const SILENT: u8 = 3;
+const READS_HANG: u8 = 3;
 
-impl ViewState {
+impl LaggingStoreState {
     fn flush(&self) {
         let mut state = self.state.lock();
         let Some(observer) = state.observer.clone() else {
             return;
         };
-        for changes in std::mem::take(&mut state.waiting) {
-            observer.applied(&changes);
+        for changes in std::mem::take(&mut state.delayed) {
+            observer.apply_changes(&changes);
             state.applied = changes.last().map_or(state.applied, |c| c.revision);
         }
     }
 }
 
 /// Passes changes to the master's observer unless they are being delayed.
-struct HoldingObserver(Arc<ViewState>);
+struct DelayingObserver(Arc<LaggingStoreState>);
 
-impl Observer for HoldingObserver {
-    fn replace(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
+impl Observer for DelayingObserver {
+    fn replace_state(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
         let mut state = self.0.state.lock();
         state.applied = revision;
         let observer = state.observer.clone().expect("it is registered");
-        observer.replace(parts, revision);
+        observer.replace_state(parts, revision);
     }
 
-    fn applied(&self, changes: &[Arc<Change>]) {
-        self.0.state.lock().waiting.push(changes.to_vec());
-        if !self.0.held.load(Ordering::SeqCst) {
+    fn apply_changes(&self, changes: &[Arc<Change>]) {
+        self.0.state.lock().delayed.push(changes.to_vec());
+        if !self.0.is_delaying.load(Ordering::SeqCst) {
             self.0.flush();
         }
     }
 }
 
-impl View {
-    fn new(store: &Arc<MemoryStore>) -> Arc<View> {
-        Arc::new(View {
+impl LaggingStore {
+    fn new(store: &Arc<MemoryStore>) -> Arc<LaggingStore> {
+        Arc::new(LaggingStore {
             store: store.clone(),
             shared: Arc::default(),
         })
     }
 
-    fn hold(&self, on: bool) {
-        self.shared.held.store(on, Ordering::SeqCst);
+    fn set_delay_changes(&self, on: bool) {
+        self.shared.is_delaying.store(on, Ordering::SeqCst);
         if !on {
             self.shared.flush();
         }
@@ -112,21 +112,21 @@ impl View {
     }
 }
 
-fn cut_off() -> StoreError {
+fn no_quorum_error() -> StoreError {
     StoreError::Unavailable {
         reason: "no quorum, on purpose".into(),
     }
 }
 
 #[async_trait]
-impl Store for View {
+impl Store for LaggingStore {
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, StoreError> {
-        if self.current_fault() == CUT_OFF {
-            return Err(cut_off());
+        if self.current_fault() == NO_QUORUM {
+            return Err(no_quorum_error());
         }
         let outcome = self.store.txn(txn).await;
         self.shared.flush();
-        if self.current_fault() == ANSWERS_LOST {
+        if self.current_fault() == RESPONSES_LOST {
             let reason = "the answer was lost, on purpose".into();
             return Err(StoreError::OutcomeUnknown { reason });
         }
@@ -135,8 +135,8 @@ impl Store for View {
 
     async fn read_index(&self) -> Result<Revision, StoreError> {
         match self.current_fault() {
-            CUT_OFF => return Err(cut_off()),
-            SILENT => std::future::pending().await,
+            NO_QUORUM => return Err(no_quorum_error()),
+            READS_HANG => std::future::pending().await,
             _ => {}
         }
         let revision = self.store.read_index().await?;
@@ -173,7 +173,7 @@ impl Store for View {
     ) -> Result<ObserverRegistration, StoreError> {
         self.shared.state.lock().observer = Some(observer);
         self.store
-            .observe(range, Arc::new(HoldingObserver(self.shared.clone())))
+            .observe(range, Arc::new(DelayingObserver(self.shared.clone())))
     }
 
     fn changes(
@@ -203,16 +203,16 @@ impl Store for View {
 }
 
 /// Two masters over one store. The second one accesses it through the returned wrapper.
-pub(super) async fn two() -> (Cluster, Cluster, Arc<View>) {
+pub(super) async fn start_two_masters() -> (Cluster, Cluster, Arc<LaggingStore>) {
     let store = Arc::new(kontiki_raft::memory());
-    let view = View::new(&store);
-    let first = start_on(store).await;
-    let second = start_on(view.clone()).await;
-    (first, second, view)
+    let lagging_store = LaggingStore::new(&store);
+    let first = start_on_store(store).await;
+    let second = start_on_store(lagging_store.clone()).await;
+    (first, second, lagging_store)
 }
 
-pub(super) fn client(c: &Cluster) -> Client {
-    Client::new(c.running.in_process.clone(), "test")
+pub(super) fn in_process_client(c: &Cluster) -> Client {
+    Client::new(c.server.in_process.clone(), "test")
 }
 
 fn service(name: &str, spec: Value) -> Value {
@@ -235,15 +235,15 @@ async fn masters_allocate_each_address_and_port_once() {
     const EACH: usize = 20;
     let ranges = ("10.96.0.0/26", (30000, 30059));
     let store = Arc::new(kontiki_raft::memory());
-    let a = start_in(store.clone(), ranges).await;
-    let b = start_in(store.clone(), ranges).await;
-    let c = start_in(store.clone(), ranges).await;
+    let a = start_with_ranges(store.clone(), ranges).await;
+    let b = start_with_ranges(store.clone(), ranges).await;
+    let c = start_with_ranges(store.clone(), ranges).await;
     // Nearly the whole range is allocated, so that conflicts are frequent.
     let all = [&a, &b, &c]
         .into_iter()
         .enumerate()
         .flat_map(|(m, master)| {
-            let client = client(master);
+            let client = in_process_client(master);
             (0..EACH).map(move |n| {
                 let (client, name) = (client.clone(), format!("s-{m}-{n}"));
                 async move {
@@ -264,7 +264,7 @@ async fn masters_allocate_each_address_and_port_once() {
     // Of several Services with the same address, one is created and the others are refused.
     let free = created[0]["spec"]["clusterIP"].clone();
     let name = object::name(&created[0]).to_owned();
-    client(&b)
+    in_process_client(&b)
         .delete(
             known::services(),
             "default",
@@ -275,13 +275,13 @@ async fn masters_allocate_each_address_and_port_once() {
         .expect("deleted");
     let spec = json!({"type": "ClusterIP", "clusterIP": free});
     let wants_port = [(&a, "wants-a"), (&b, "wants-b"), (&c, "wants-c")].map(|(master, name)| {
-        let client = client(master);
+        let client = in_process_client(master);
         let body = service(name, spec.clone());
         async move { client.create(known::services(), "default", &body).await }
     });
-    let answers = join_all(wants_port).await;
-    assert_eq!(answers.iter().filter(|r| r.is_ok()).count(), 1);
-    for refused in answers.into_iter().filter_map(Result::err) {
+    let results = join_all(wants_port).await;
+    assert_eq!(results.iter().filter(|r| r.is_ok()).count(), 1);
+    for refused in results.into_iter().filter_map(Result::err) {
         assert!(
             refused.to_string().contains("already allocated"),
             "{refused}"
@@ -295,11 +295,11 @@ async fn masters_allocate_each_address_and_port_once() {
         "type": "ClusterIP", "ports": [{"port": 80}], "externalTrafficPolicy": null,
     }});
     let at = ("default", object::name(releasing));
-    client(&a)
+    in_process_client(&a)
         .patch(known::services(), at, "", PatchKind::Merge, &patch)
         .await
         .expect("patched");
-    client(&c)
+    in_process_client(&c)
         .delete(
             known::services(),
             "default",
@@ -309,7 +309,7 @@ async fn masters_allocate_each_address_and_port_once() {
         .await
         .expect("deleted, for its address");
     let wants_port = service("taker", json!({"ports": [{"port": 80, "nodePort": port}]}));
-    let taken = client(&b)
+    let taken = in_process_client(&b)
         .create(known::services(), "default", &wants_port)
         .await
         .expect("the port is free");
@@ -321,20 +321,20 @@ async fn masters_allocate_each_address_and_port_once() {
 
 #[tokio::test]
 async fn no_object_is_created_in_a_namespace_that_another_master_deletes() {
-    let (a, b, view) = two().await;
+    let (a, b, lagging_store) = start_two_masters().await;
     let ns = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "ns"}});
-    client(&a)
+    in_process_client(&a)
         .create(known::namespaces(), "", &ns)
         .await
         .expect("created");
-    view.hold(false);
-    view.hold(true);
-    client(&a)
+    lagging_store.set_delay_changes(false);
+    lagging_store.set_delay_changes(true);
+    in_process_client(&a)
         .delete(known::namespaces(), "", "ns", &DeleteOptions::default())
         .await
         .expect("the namespace is terminating");
     // The other master's cache still has the namespace as active, but the transaction fails.
-    let e = client(&b)
+    let e = in_process_client(&b)
         .create(known::configmaps(), "ns", &configmap("late"))
         .await
         .expect_err("refused");
@@ -345,17 +345,17 @@ async fn no_object_is_created_in_a_namespace_that_another_master_deletes() {
 
 #[tokio::test]
 async fn pods_have_the_limits_of_a_limitrange_that_another_master_has_just_created() {
-    let (a, b, view) = two().await;
+    let (a, b, lagging_store) = start_two_masters().await;
     let create = async |c: &Cluster, plural: &str, object: Value| {
         let path = format!("/api/v1/namespaces/default/{plural}");
-        let created = c.request(Method::POST, &path, object).await;
+        let created = c.send_as_admin(Method::POST, &path, object).await;
         assert_eq!(created.status, 201, "{:?}", created.body);
         created.json()
     };
     let account = json!({"metadata": {"name": "default"}});
     create(&a, "serviceaccounts", account).await;
-    view.hold(false);
-    view.hold(true);
+    lagging_store.set_delay_changes(false);
+    lagging_store.set_delay_changes(true);
     let limit = json!({"type": "Container", "default": {"cpu": "1"}});
     let range = json!({"metadata": {"name": "r"}, "spec": {"limits": [limit]}});
     create(&a, "limitranges", range).await;
@@ -370,27 +370,27 @@ async fn pods_have_the_limits_of_a_limitrange_that_another_master_has_just_creat
 
 #[tokio::test]
 async fn decisions_do_not_depend_on_a_stale_cache() {
-    let (a, b, view) = two().await;
+    let (a, b, lagging_store) = start_two_masters().await;
     let created = a
-        .request(Method::POST, CONFIGMAPS, configmap("a"))
+        .send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
         .await
         .json();
-    view.hold(true);
+    lagging_store.set_delay_changes(true);
     let path = format!("{CONFIGMAPS}/a");
     let two = json!({"data": {"x": "2"}});
-    let changed = a.request(Method::PATCH, &path, two).await.json();
+    let changed = a.send_as_admin(Method::PATCH, &path, two).await.json();
     // A resourceVersion from the first master is no conflict at the second.
     let mut put = changed.clone();
     put["data"]["x"] = "3".into();
-    let put = b.request(Method::PUT, &path, put).await;
+    let put = b.send_as_admin(Method::PUT, &path, put).await;
     assert_eq!(put.status, 200, "{:?}", put.body);
     // An update that equals the stale entry is still written.
     let four = a
-        .request(Method::PATCH, &path, json!({"data": {"x": "4"}}))
+        .send_as_admin(Method::PATCH, &path, json!({"data": {"x": "4"}}))
         .await;
     assert_eq!(four.status, 200);
     let three = b
-        .request(Method::PATCH, &path, json!({"data": {"x": "3"}}))
+        .send_as_admin(Method::PATCH, &path, json!({"data": {"x": "3"}}))
         .await;
     assert_eq!(three.json()["data"]["x"], "3");
     assert_ne!(
@@ -398,49 +398,53 @@ async fn decisions_do_not_depend_on_a_stale_cache() {
         put.json()["metadata"]["resourceVersion"]
     );
     assert_eq!(
-        a.request(Method::GET, &path, Value::Null).await.json()["data"]["x"],
+        a.send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .json()["data"]["x"],
         "3"
     );
     // A deletion by uid, while the cache has an older object of the name.
-    a.request(Method::DELETE, &path, Value::Null).await;
+    a.send_as_admin(Method::DELETE, &path, Value::Null).await;
     let again = a
-        .request(Method::POST, CONFIGMAPS, configmap("a"))
+        .send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
         .await
         .json();
     assert_ne!(object::uid(&again), object::uid(&created));
-    let precise = json!({"preconditions": {"uid": object::uid(&again)}});
-    let deleted = b.request(Method::DELETE, &path, precise).await;
+    let uid_precondition = json!({"preconditions": {"uid": object::uid(&again)}});
+    let deleted = b
+        .send_as_admin(Method::DELETE, &path, uid_precondition)
+        .await;
     assert_eq!(deleted.status, 200, "{:?}", deleted.body);
     // An object that admission needs was created at the other master.
     let ns = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "new"}});
     assert_eq!(
-        a.request(Method::POST, "/api/v1/namespaces", ns)
+        a.send_as_admin(Method::POST, "/api/v1/namespaces", ns)
             .await
             .status,
         201
     );
-    let into = b
-        .request(
+    let in_new_namespace = b
+        .send_as_admin(
             Method::POST,
             "/api/v1/namespaces/new/configmaps",
             configmap("a"),
         )
         .await;
-    assert_eq!(into.status, 201, "{:?}", into.body);
+    assert_eq!(in_new_namespace.status, 201, "{:?}", in_new_namespace.body);
     a.tasks.stop().await;
     b.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn reads_wait_for_revisions_of_other_masters() {
-    let (a, b, view) = two().await;
+    let (a, b, lagging_store) = start_two_masters().await;
     let first = a
-        .request(Method::POST, CONFIGMAPS, configmap("a"))
+        .send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
         .await
         .json();
-    view.hold(true);
+    lagging_store.set_delay_changes(true);
     let second = a
-        .request(Method::POST, CONFIGMAPS, configmap("b"))
+        .send_as_admin(Method::POST, CONFIGMAPS, configmap("b"))
         .await
         .json();
     let revision = second["metadata"]["resourceVersion"]
@@ -450,7 +454,7 @@ async fn reads_wait_for_revisions_of_other_masters() {
 
     // resourceVersion 0 is served at once from the cache.
     let old = b
-        .request(Method::GET, &path("?resourceVersion=0"), Value::Null)
+        .send_as_admin(Method::GET, &path("?resourceVersion=0"), Value::Null)
         .await;
     let names = |v: &Value| {
         let all = object::list(v, &["items"]).iter();
@@ -460,8 +464,10 @@ async fn reads_wait_for_revisions_of_other_masters() {
     };
     assert_eq!(names(&old.json()), ["a"]);
     // A revision that does not arrive in time is refused with a retry.
-    let wanted = path(&format!("?resourceVersion={revision}"));
-    let late = b.request(Method::GET, &wanted, Value::Null).await;
+    let list_at_revision = path(&format!("?resourceVersion={revision}"));
+    let late = b
+        .send_as_admin(Method::GET, &list_at_revision, Value::Null)
+        .await;
     assert_eq!(late.status, 504);
     assert_eq!(late.headers["retry-after"], "1");
     assert_eq!(
@@ -474,17 +480,17 @@ async fn reads_wait_for_revisions_of_other_masters() {
         first["metadata"]["resourceVersion"].as_str().expect("one")
     );
     let one = format!("{CONFIGMAPS}/b?resourceVersion={revision}");
-    let exact = format!("{wanted}&resourceVersionMatch=Exact");
-    let comes = async {
+    let exact = format!("{list_at_revision}&resourceVersionMatch=Exact");
+    let release_changes = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        view.hold(false);
+        lagging_store.set_delay_changes(false);
     };
     let (list, one, exact, watched, ()) = tokio::join!(
-        b.request(Method::GET, &wanted, Value::Null),
-        b.request(Method::GET, &one, Value::Null),
-        b.request(Method::GET, &exact, Value::Null),
-        b.request(Method::GET, &watch, Value::Null),
-        comes
+        b.send_as_admin(Method::GET, &list_at_revision, Value::Null),
+        b.send_as_admin(Method::GET, &one, Value::Null),
+        b.send_as_admin(Method::GET, &exact, Value::Null),
+        b.send_as_admin(Method::GET, &watch, Value::Null),
+        release_changes
     );
     assert_eq!(names(&list.json()), ["a", "b"]);
     assert_eq!(one.json()["metadata"]["resourceVersion"], revision);
@@ -492,22 +498,24 @@ async fn reads_wait_for_revisions_of_other_masters() {
     let text = String::from_utf8_lossy(&watched.body).into_owned();
     assert_eq!(text.matches("\"ADDED\"").count(), 1, "{text}");
     // Without a resourceVersion the newest state is read.
-    view.hold(true);
-    a.request(Method::POST, CONFIGMAPS, configmap("c")).await;
-    let newest = b.request(Method::GET, CONFIGMAPS, Value::Null).await;
+    lagging_store.set_delay_changes(true);
+    a.send_as_admin(Method::POST, CONFIGMAPS, configmap("c"))
+        .await;
+    let newest = b.send_as_admin(Method::GET, CONFIGMAPS, Value::Null).await;
     assert_eq!(names(&newest.json()), ["a", "b", "c"]);
     // A list continues at another master.
-    a.request(Method::POST, CONFIGMAPS, configmap("d")).await;
+    a.send_as_admin(Method::POST, CONFIGMAPS, configmap("d"))
+        .await;
     let page = a
-        .request(Method::GET, &path("?limit=2"), Value::Null)
+        .send_as_admin(Method::GET, &path("?limit=2"), Value::Null)
         .await
         .json();
     let token = page["metadata"]["continue"]
         .as_str()
         .expect("there is more");
-    view.hold(false);
+    lagging_store.set_delay_changes(false);
     let rest = b
-        .request(
+        .send_as_admin(
             Method::GET,
             &path(&format!("?limit=10&continue={token}")),
             Value::Null,
@@ -522,9 +530,10 @@ async fn reads_wait_for_revisions_of_other_masters() {
 
 #[tokio::test]
 async fn a_master_without_a_quorum_is_unavailable() {
-    let (a, b, view) = two().await;
-    a.request(Method::POST, CONFIGMAPS, configmap("a")).await;
-    view.inject_fault(CUT_OFF);
+    let (a, b, lagging_store) = start_two_masters().await;
+    a.send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
+        .await;
+    lagging_store.inject_fault(NO_QUORUM);
     for (method, path, body) in [
         (Method::GET, CONFIGMAPS.to_owned(), Value::Null),
         (Method::POST, CONFIGMAPS.to_owned(), configmap("b")),
@@ -535,7 +544,7 @@ async fn a_master_without_a_quorum_is_unavailable() {
         ),
         (Method::DELETE, format!("{CONFIGMAPS}/a"), Value::Null),
     ] {
-        let r = b.request(method.clone(), &path, body).await;
+        let r = b.send_as_admin(method.clone(), &path, body).await;
         assert_eq!(r.status, 503, "{method} {path}: {:?}", r.body);
         assert!(
             !r.headers.contains_key("retry-after"),
@@ -545,7 +554,7 @@ async fn a_master_without_a_quorum_is_unavailable() {
     }
     // resourceVersion 0 needs no quorum.
     let any = b
-        .request(
+        .send_as_admin(
             Method::GET,
             &format!("{CONFIGMAPS}?resourceVersion=0"),
             Value::Null,
@@ -553,13 +562,15 @@ async fn a_master_without_a_quorum_is_unavailable() {
         .await;
     assert_eq!(any.status, 200);
     assert_eq!(
-        b.request(Method::GET, "/livez", Value::Null).await.status,
+        b.send_as_admin(Method::GET, "/livez", Value::Null)
+            .await
+            .status,
         200
     );
-    let ready = b.request(Method::GET, "/readyz", Value::Null).await;
+    let ready = b.send_as_admin(Method::GET, "/readyz", Value::Null).await;
     assert_eq!(ready.status, 500);
     assert!(String::from_utf8_lossy(&ready.body).contains("[-]etcd-readiness failed"));
-    let e = client(&b)
+    let e = in_process_client(&b)
         .create(known::configmaps(), "default", &configmap("b"))
         .await
         .expect_err("not done");
@@ -567,7 +578,7 @@ async fn a_master_without_a_quorum_is_unavailable() {
         matches!(
             e,
             CallError::Unavailable {
-                maybe_done: false,
+                maybe_executed: false,
                 ..
             }
         ),
@@ -575,21 +586,27 @@ async fn a_master_without_a_quorum_is_unavailable() {
     );
 
     // Requests do not wait forever for a store that does not answer.
-    view.inject_fault(SILENT);
+    lagging_store.inject_fault(READS_HANG);
     let started = std::time::Instant::now();
     assert_eq!(
-        b.request(Method::GET, "/readyz", Value::Null).await.status,
+        b.send_as_admin(Method::GET, "/readyz", Value::Null)
+            .await
+            .status,
         500
     );
     assert!(started.elapsed() < Duration::from_secs(5));
     assert_eq!(
-        b.request(Method::GET, "/livez", Value::Null).await.status,
+        b.send_as_admin(Method::GET, "/livez", Value::Null)
+            .await
+            .status,
         200
     );
 
     // The outcome of the write is unknown: it is reported as neither a success nor a rejection.
-    view.inject_fault(ANSWERS_LOST);
-    let lost = b.request(Method::POST, CONFIGMAPS, configmap("lost")).await;
+    lagging_store.inject_fault(RESPONSES_LOST);
+    let lost = b
+        .send_as_admin(Method::POST, CONFIGMAPS, configmap("lost"))
+        .await;
     assert_eq!(
         (lost.status, &lost.json()["reason"]),
         (504, &json!("Timeout"))
@@ -598,7 +615,7 @@ async fn a_master_without_a_quorum_is_unavailable() {
         !lost.headers.contains_key("retry-after"),
         "clients must not repeat it blindly"
     );
-    let e = client(&b)
+    let e = in_process_client(&b)
         .create(known::configmaps(), "default", &configmap("lost-too"))
         .await
         .expect_err("the outcome is unknown");
@@ -606,22 +623,26 @@ async fn a_master_without_a_quorum_is_unavailable() {
         matches!(
             e,
             CallError::Unavailable {
-                maybe_done: true,
+                maybe_executed: true,
                 ..
             }
         ),
         "{e:?}"
     );
-    view.inject_fault(0);
+    lagging_store.inject_fault(0);
     assert_eq!(
-        b.request(Method::GET, "/readyz", Value::Null).await.status,
+        b.send_as_admin(Method::GET, "/readyz", Value::Null)
+            .await
+            .status,
         200
     );
-    b.running.set_shutting_down();
-    let stopping = b.request(Method::GET, "/readyz", Value::Null).await;
+    b.server.set_shutting_down();
+    let stopping = b.send_as_admin(Method::GET, "/readyz", Value::Null).await;
     assert!(String::from_utf8_lossy(&stopping.body).contains("[-]shutdown failed"));
     assert_eq!(
-        b.request(Method::GET, "/livez", Value::Null).await.status,
+        b.send_as_admin(Method::GET, "/livez", Value::Null)
+            .await
+            .status,
         200
     );
     a.tasks.stop().await;
@@ -638,7 +659,7 @@ impl Members for FakeMembers {
 }
 
 /// The addresses in the EndpointSlice and the Endpoints of the Service `kubernetes`.
-async fn listed(c: &Client) -> (Vec<String>, Vec<String>) {
+async fn published_addresses(c: &Client) -> (Vec<String>, Vec<String>) {
     let slice: Value = c
         .get(known::endpointslices(), "default", "kubernetes")
         .await
@@ -656,15 +677,18 @@ async fn listed(c: &Client) -> (Vec<String>, Vec<String>) {
     )
 }
 
-async fn until_listed(c: &Client, want: &[&str]) {
+async fn wait_for_published(c: &Client, want: &[&str]) {
     let same = |l: &(Vec<String>, Vec<String>)| l.0 == want && l.1 == want;
     let waited = tokio::time::timeout(DEADLINE, async {
-        while !same(&listed(c).await) {
+        while !same(&published_addresses(c).await) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
     if waited.await.is_err() {
-        panic!("wanted {want:?}, listed are {:?}", listed(c).await);
+        panic!(
+            "wanted {want:?}, listed are {:?}",
+            published_addresses(c).await
+        );
     }
 }
 
@@ -690,13 +714,13 @@ async fn cluster_info_has(c: &Client, server: &str) -> bool {
 
 #[tokio::test]
 async fn the_service_kubernetes_has_the_reachable_masters() {
-    let (a, b, _) = two().await;
+    let (a, b, _) = start_two_masters().await;
     let master = |n: u64| Master {
         name: format!("master-{n}"),
-        member: Some(n),
+        member_id: Some(n),
         address: format!("10.0.0.{n}:6443").parse().expect("an address"),
     };
-    let c = client(&a);
+    let c = in_process_client(&a);
     let contacts = Arc::new(FakeMembers(Mutex::new(
         [
             (1, Some(Duration::ZERO)),
@@ -705,23 +729,27 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
         ]
         .into(),
     )));
-    let informers = SharedInformerFactory::new(a.running.in_process.clone(), a.tasks.clone());
-    let leads: Tasks = a.tasks.child();
-    let api = a.running.lead(&leader("c", 1)).await.expect("it leads");
-    masters::publish(&informers, &api, contacts.clone(), &leads);
+    let informers = SharedInformerFactory::new(a.server.in_process.clone(), a.tasks.clone());
+    let leader_tasks: Tasks = a.tasks.child();
+    let api = a
+        .server
+        .acquire_fence(&leader("c", 1))
+        .await
+        .expect("it leads");
+    masters::start_endpoint_reconciler(&informers, &api, contacts.clone(), &leader_tasks);
     let register = |on: &Cluster, n| {
         Registration::start(
             &master(n),
-            &on.running.in_process,
+            &on.server.in_process,
             Arc::new(SystemClock),
             &on.tasks,
         )
     };
     let _one = register(&a, 1);
-    until_listed(&c, &["10.0.0.1"]).await;
+    wait_for_published(&c, &["10.0.0.1"]).await;
     let two = register(&b, 2);
     let _three = register(&b, 3);
-    until_listed(&c, &["10.0.0.1", "10.0.0.2", "10.0.0.3"]).await;
+    wait_for_published(&c, &["10.0.0.1", "10.0.0.2", "10.0.0.3"]).await;
     let leases: Vec<Value> = c
         .list(
             known::leases(),
@@ -738,28 +766,32 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
         .0
         .lock()
         .insert(3, Some(MASTER_UNREACHABLE_AFTER / 2));
-    two.withdraw().await;
-    until_listed(&c, &["10.0.0.1", "10.0.0.3"]).await;
+    two.deregister().await;
+    wait_for_published(&c, &["10.0.0.1", "10.0.0.3"]).await;
     set_cluster_info(&c, "https://10.0.0.3:6443").await;
     contacts.0.lock().insert(3, Some(MASTER_UNREACHABLE_AFTER));
-    until_listed(&c, &["10.0.0.1"]).await;
+    wait_for_published(&c, &["10.0.0.1"]).await;
     assert!(cluster_info_has(&c, "https://10.0.0.1:6443").await);
     // An address that an administrator has set is kept.
     let balancer = "https://api.example.test:6443";
     set_cluster_info(&c, balancer).await;
     contacts.0.lock().insert(3, Some(Duration::ZERO));
-    until_listed(&c, &["10.0.0.1", "10.0.0.3"]).await;
+    wait_for_published(&c, &["10.0.0.1", "10.0.0.3"]).await;
     // A new leader without contacts keeps the endpoints and writes nothing.
-    leads.stop().await;
+    leader_tasks.stop().await;
     let before: Value = c
         .get(known::endpointslices(), "default", "kubernetes")
         .await
         .expect("there");
     contacts.0.lock().insert(3, None);
-    let leads = b.tasks.child();
-    let api = b.running.lead(&leader("c", 2)).await.expect("it leads");
-    let informers = SharedInformerFactory::new(b.running.in_process.clone(), b.tasks.clone());
-    masters::publish(&informers, &api, contacts.clone(), &leads);
+    let leader_tasks = b.tasks.child();
+    let api = b
+        .server
+        .acquire_fence(&leader("c", 2))
+        .await
+        .expect("it leads");
+    let informers = SharedInformerFactory::new(b.server.in_process.clone(), b.tasks.clone());
+    masters::start_endpoint_reconciler(&informers, &api, contacts.clone(), &leader_tasks);
     // The Lease of a removed member is deleted.
     contacts.0.lock().insert(3, Some(Duration::ZERO));
     let after: Value = c
@@ -768,14 +800,14 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
         .expect("there");
     assert_eq!(after, before);
     contacts.0.lock().remove(&3);
-    until_listed(&c, &["10.0.0.1"]).await;
+    wait_for_published(&c, &["10.0.0.1"]).await;
     let waited = tokio::time::timeout(DEADLINE, async {
         loop {
-            let left: Vec<Value> = c
+            let remaining: Vec<Value> = c
                 .list(known::leases(), Default::default())
                 .await
                 .expect("listed");
-            if left
+            if remaining
                 .iter()
                 .filter(|l| object::name(l).starts_with("apiserver-"))
                 .count()

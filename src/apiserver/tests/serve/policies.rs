@@ -6,20 +6,20 @@ use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::custom_resources::{WIDGETS, define, widget};
-use super::{CONFIGMAPS, Cluster, configmap, start};
+use super::custom_resources::{WIDGETS, define_widgets, widget};
+use super::{CONFIGMAPS, Cluster, configmap, start_apiserver};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 
 async fn create(c: &Cluster, path: &str, body: Value) -> Value {
-    let answer = c.request(Method::POST, path, body).await;
-    assert_eq!(answer.status, 201, "{:?}", answer.body);
-    answer.json()
+    let response = c.send_as_admin(Method::POST, path, body).await;
+    assert_eq!(response.status, 201, "{:?}", response.body);
+    response.json()
 }
 
 /// Starts a server with the service account that pods need.
 async fn start_with_account() -> Cluster {
-    let c = start().await;
+    let c = start_apiserver().await;
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
     create(&c, &format!("{NAMESPACE}/serviceaccounts"), account).await;
@@ -33,27 +33,32 @@ fn pod(name: &str) -> Value {
 
 #[tokio::test]
 async fn quotas_are_charged_for_created_objects_only() {
-    let c = start().await;
+    let c = start_apiserver().await;
     let quotas = format!("{NAMESPACE}/resourcequotas");
     let hard = json!({"configmaps": "3"});
     let quota = json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "q"}, "spec": {"hard": hard}});
     create(&c, &quotas, quota).await;
     let path = format!("{quotas}/q");
     let status = json!({"status": {"hard": hard, "used": {"configmaps": "1"}}});
-    c.request(Method::PATCH, &format!("{path}/status"), status)
+    c.send_as_admin(Method::PATCH, &format!("{path}/status"), status)
         .await;
 
     let (a, b) = tokio::join!(
-        c.request(Method::POST, CONFIGMAPS, configmap("a")),
-        c.request(Method::POST, CONFIGMAPS, configmap("b")),
+        c.send_as_admin(Method::POST, CONFIGMAPS, configmap("a")),
+        c.send_as_admin(Method::POST, CONFIGMAPS, configmap("b")),
     );
     assert_eq!((a.status, b.status), (201, 201));
     let used = async || {
-        let q = c.request(Method::GET, &path, Value::Null).await.json();
+        let q = c
+            .send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .json();
         q["status"]["used"]["configmaps"].clone()
     };
     assert_eq!(used().await, "3");
-    let refused = c.request(Method::POST, CONFIGMAPS, configmap("c")).await;
+    let refused = c
+        .send_as_admin(Method::POST, CONFIGMAPS, configmap("c"))
+        .await;
     assert_eq!(refused.status, 403);
     assert_eq!(
         refused.json()["message"],
@@ -61,15 +66,17 @@ async fn quotas_are_charged_for_created_objects_only() {
     );
 
     let status = json!({"status": {"used": {"configmaps": "2"}}});
-    c.request(Method::PATCH, &format!("{path}/status"), status)
+    c.send_as_admin(Method::PATCH, &format!("{path}/status"), status)
         .await;
     let dry = format!("{CONFIGMAPS}?dryRun=All");
     assert_eq!(
-        c.request(Method::POST, &dry, configmap("c")).await.status,
+        c.send_as_admin(Method::POST, &dry, configmap("c"))
+            .await
+            .status,
         201
     );
     assert_eq!(
-        c.request(Method::POST, CONFIGMAPS, configmap("a"))
+        c.send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
             .await
             .status,
         409
@@ -87,14 +94,14 @@ async fn pods_comply_with_the_level_of_their_namespace() {
     create(&c, &pods, bad.clone()).await;
     let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
     let labelled = json!({"metadata": {"labels": labels}});
-    let relabelled = c.request(Method::PATCH, NAMESPACE, labelled).await;
+    let relabelled = c.send_as_admin(Method::PATCH, NAMESPACE, labelled).await;
     let warnings = relabelled.headers.get_all("warning").iter();
     let warnings: Vec<&str> = warnings.filter_map(|w| w.to_str().ok()).collect();
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     assert_eq!(warnings[1], "299 - \"bad: host namespaces\"");
 
     bad["metadata"]["name"] = "worse".into();
-    let refused = c.request(Method::POST, &pods, bad.clone()).await;
+    let refused = c.send_as_admin(Method::POST, &pods, bad.clone()).await;
     assert_eq!(refused.status, 403);
     assert_eq!(
         refused.json()["message"],
@@ -104,14 +111,14 @@ async fn pods_comply_with_the_level_of_their_namespace() {
     let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": bad});
     let deployment = json!({"metadata": {"name": "d"}, "spec": spec});
     let path = "/apis/apps/v1/namespaces/default/deployments";
-    let advised = c.request(Method::POST, path, deployment).await;
-    assert_eq!(advised.status, 201, "{:?}", advised.body);
-    let mut warnings = advised.headers.get_all("warning").iter();
-    let is_advised = warnings.any(|w| {
+    let warned = c.send_as_admin(Method::POST, path, deployment).await;
+    assert_eq!(warned.status, 201, "{:?}", warned.body);
+    let mut warnings = warned.headers.get_all("warning").iter();
+    let has_warning = warnings.any(|w| {
         let text = w.to_str().expect("text");
         text.contains("would violate PodSecurity")
     });
-    assert!(is_advised, "{:?}", advised.headers);
+    assert!(has_warning, "{:?}", warned.headers);
     c.tasks.stop().await;
 }
 
@@ -131,7 +138,7 @@ async fn limit_ranges_set_defaults_and_refuse_pods() {
     assert_eq!(created["status"]["qosClass"], "Burstable");
     let mut large = pod("b");
     large["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "2"}});
-    let refused = c.request(Method::POST, &pods, large).await;
+    let refused = c.send_as_admin(Method::POST, &pods, large).await;
     assert_eq!(refused.status, 403);
     let message = refused.json()["message"].to_string();
     assert!(
@@ -149,39 +156,45 @@ async fn evictions_need_an_allowed_disruption_or_an_unhealthy_pod() {
     let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "b"}, "spec": spec});
     create(&c, budgets, budget).await;
     let pods = format!("{NAMESPACE}/pods");
-    let run = async |name: &str, ready: &str| {
+    let create_running_pod = async |name: &str, ready: &str| {
         create(&c, &pods, pod(name)).await;
         let ready = json!([{"type": "Ready", "status": ready}]);
         let status = json!({"status": {"phase": "Running", "conditions": ready}});
         let path = format!("{pods}/{name}/status");
-        assert_eq!(c.request(Method::PATCH, &path, status).await.status, 200);
+        assert_eq!(
+            c.send_as_admin(Method::PATCH, &path, status).await.status,
+            200
+        );
     };
     let evict = async |name: &str| {
         let metadata = json!({"name": name, "annotations": {"formerly": "policy/v1beta1"}});
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata});
         let path = format!("{pods}/{name}/eviction");
-        c.request(Method::POST, &path, eviction).await
+        c.send_as_admin(Method::POST, &path, eviction).await
     };
-    let there = async |name: &str| {
+    let exists = async |name: &str| {
         let pod = c
-            .request(Method::GET, &format!("{pods}/{name}"), Value::Null)
+            .send_as_admin(Method::GET, &format!("{pods}/{name}"), Value::Null)
             .await;
         pod.status == 200
     };
-    let counted = async |allowed: i64| {
+    let set_disruptions_allowed = async |allowed: i64| {
         let status = json!({"status": {"observedGeneration": 1, "disruptionsAllowed": allowed, "desiredHealthy": 1,
             "currentHealthy": 0, "expectedPods": 2}});
         let path = format!("{budgets}/b/status");
-        assert_eq!(c.request(Method::PATCH, &path, status).await.status, 200);
+        assert_eq!(
+            c.send_as_admin(Method::PATCH, &path, status).await.status,
+            200
+        );
     };
-    run("ready", "True").await;
-    run("broken", "False").await;
+    create_running_pod("ready", "True").await;
+    create_running_pod("broken", "False").await;
     let early = evict("ready").await;
     assert_eq!(
         (early.status, &early.headers["retry-after"]),
         (429, &"10".parse().expect("a value"))
     );
-    counted(0).await;
+    set_disruptions_allowed(0).await;
     for name in ["ready", "broken"] {
         let refused = evict(name).await;
         assert_eq!(refused.status, 429);
@@ -192,19 +205,19 @@ async fn evictions_need_an_allowed_disruption_or_an_unhealthy_pod() {
         );
     }
     let always = json!({"spec": {"unhealthyPodEvictionPolicy": "AlwaysAllow"}});
-    c.request(Method::PATCH, &format!("{budgets}/b"), always)
+    c.send_as_admin(Method::PATCH, &format!("{budgets}/b"), always)
         .await;
     let done = evict("broken").await;
     assert_eq!(done.status, 201, "{:?}", done.body);
-    assert!(!there("broken").await);
+    assert!(!exists("broken").await);
 
     let status = json!({"status": {"observedGeneration": 2, "disruptionsAllowed": 1}});
-    c.request(Method::PATCH, &format!("{budgets}/b/status"), status)
+    c.send_as_admin(Method::PATCH, &format!("{budgets}/b/status"), status)
         .await;
     assert_eq!(evict("ready").await.status, 201);
-    assert!(!there("ready").await);
+    assert!(!exists("ready").await);
     let budget = c
-        .request(Method::GET, &format!("{budgets}/b"), Value::Null)
+        .send_as_admin(Method::GET, &format!("{budgets}/b"), Value::Null)
         .await;
     let status = budget.json()["status"].clone();
     assert_eq!(status["disruptionsAllowed"], 0);
@@ -213,8 +226,8 @@ async fn evictions_need_an_allowed_disruption_or_an_unhealthy_pod() {
     let beta =
         json!({"apiVersion": "policy/v1beta1", "kind": "Eviction", "metadata": {"name": "ready"}});
     let path = format!("{pods}/ready/eviction");
-    let answer = c.request(Method::POST, &path, beta).await;
-    assert_eq!(answer.status, 404, "{:?}", answer.body);
+    let response = c.send_as_admin(Method::POST, &path, beta).await;
+    assert_eq!(response.status, 404, "{:?}", response.body);
     c.tasks.stop().await;
 }
 
@@ -222,14 +235,19 @@ async fn evictions_need_an_allowed_disruption_or_an_unhealthy_pod() {
 async fn a_token_is_valid_while_its_secret_contains_it() {
     let c = start_with_account().await;
     let path = format!("{NAMESPACE}/serviceaccounts/default");
-    let account = c.request(Method::GET, &path, Value::Null).await.json();
+    let account = c
+        .send_as_admin(Method::GET, &path, Value::Null)
+        .await
+        .json();
     let uid = account["metadata"]["uid"].as_str().expect("a uid");
-    let signed = c.running.token_for_secret(("default", "s"), "default", uid);
+    let signed = c.server.token_for_secret(("default", "s"), "default", uid);
     let token = signed.expect("a token");
     let send_request = async || {
         let path = format!("{NAMESPACE}/pods");
-        let answer = c.send_as(None, Some(&token), Method::GET, &path, "").await;
-        answer.status
+        let response = c
+            .send_with_token(None, Some(&token), Method::GET, &path, "")
+            .await;
+        response.status
     };
     assert_eq!(send_request().await, 401, "no Secret has it");
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
@@ -243,16 +261,19 @@ async fn a_token_is_valid_while_its_secret_contains_it() {
         "the token authenticates, but has no permissions"
     );
     let path = format!("{secrets}/s");
-    let used = c.request(Method::GET, &path, Value::Null).await.json();
+    let used = c
+        .send_as_admin(Method::GET, &path, Value::Null)
+        .await
+        .json();
     assert!(used["metadata"]["labels"]["kubernetes.io/legacy-token-last-used"].is_string());
-    c.request(Method::DELETE, &path, Value::Null).await;
+    c.send_as_admin(Method::DELETE, &path, Value::Null).await;
     assert_eq!(send_request().await, 401);
     c.tasks.stop().await;
 }
 
 #[tokio::test]
-async fn kinds_without_a_table_are_not_acceptable_as_one() {
-    let c = start().await;
+async fn requesting_a_table_of_a_kind_without_one_returns_406() {
+    let c = start_apiserver().await;
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
         "spec": {"nonResourceAttributes": {"path": "/", "verb": "get"}}});
     let request = http::Request::post("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")
@@ -261,16 +282,16 @@ async fn kinds_without_a_table_are_not_acceptable_as_one() {
         .header("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")
         .body(http_body_util::Full::new(review.to_string().into()))
         .expect("a request");
-    let mut connection = c.connect(Some(&c.admin())).await;
-    let answer = connection.send_request(request).await.expect("an answer");
-    assert_eq!(answer.status().as_u16(), 406);
+    let mut connection = c.connect(Some(&c.admin_identity())).await;
+    let response = connection.send_request(request).await.expect("an answer");
+    assert_eq!(response.status().as_u16(), 406);
     c.tasks.stop().await;
 }
 
 #[tokio::test]
-async fn admission_policies_hold_as_soon_as_they_are_bound() {
+async fn admission_policies_apply_as_soon_as_they_are_bound() {
     const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
-    let c = start().await;
+    let c = start_apiserver().await;
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]});
     let validation = json!({"expression": "object.metadata.name != variables.name", "messageExpression": "'not ' + variables.name"});
     let policy = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicy", "metadata": {"name": "p"}, "spec": {
@@ -280,26 +301,30 @@ async fn admission_policies_hold_as_soon_as_they_are_bound() {
     invalid["spec"]["validations"][0]["expression"] = "object.metadata.name".into();
     let policies = format!("{GROUP}/validatingadmissionpolicies");
     assert_eq!(
-        c.request(Method::POST, &policies, invalid).await.status,
+        c.send_as_admin(Method::POST, &policies, invalid)
+            .await
+            .status,
         422
     );
     create(&c, &policies, policy).await;
     create(&c, CONFIGMAPS, configmap("b")).await;
-    c.request(Method::DELETE, &format!("{CONFIGMAPS}/b"), Value::Null)
+    c.send_as_admin(Method::DELETE, &format!("{CONFIGMAPS}/b"), Value::Null)
         .await;
 
     let binding = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicyBinding", "metadata": {"name": "b"},
         "spec": {"policyName": "p", "validationActions": ["Deny"]}});
     let bindings = format!("{GROUP}/validatingadmissionpolicybindings");
     create(&c, &bindings, binding).await;
-    let refused = c.request(Method::POST, CONFIGMAPS, configmap("b")).await;
+    let refused = c
+        .send_as_admin(Method::POST, CONFIGMAPS, configmap("b"))
+        .await;
     assert_eq!(refused.status, 422, "{:?}", refused.body);
     assert_eq!(
         refused.json()["message"],
         "configmaps \"b\" is forbidden: ValidatingAdmissionPolicy 'p' with binding 'b' denied request: not b"
     );
     create(&c, CONFIGMAPS, configmap("a")).await;
-    c.request(Method::DELETE, &format!("{bindings}/b"), Value::Null)
+    c.send_as_admin(Method::DELETE, &format!("{bindings}/b"), Value::Null)
         .await;
     create(&c, CONFIGMAPS, configmap("b")).await;
 }
@@ -307,8 +332,8 @@ async fn admission_policies_hold_as_soon_as_they_are_bound() {
 #[tokio::test]
 async fn mutating_policies_change_built_in_and_custom_kinds() {
     const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
-    let c = start().await;
-    define(&c).await;
+    let c = start_apiserver().await;
+    define_widgets(&c).await;
     let rule = |group: &str, resource: &str| json!({"apiGroups": [group], "apiVersions": ["v1"], "operations": ["CREATE", "UPDATE"], "resources": [resource]});
     let label =
         "Object{metadata: Object.metadata{labels: {'namespace': namespaceObject.metadata.name}}}";
@@ -337,7 +362,7 @@ async fn mutating_policies_change_built_in_and_custom_kinds() {
     assert_eq!(created["spec"], json!({"replicas": 1, "size": "large"}));
     let path = format!("{WIDGETS}/w");
     let patch = json!({"metadata": {"labels": null}, "spec": {"size": "small"}});
-    let changed = c.request(Method::PATCH, &path, patch).await.json();
+    let changed = c.send_as_admin(Method::PATCH, &path, patch).await.json();
     assert_eq!(changed["spec"]["size"], "large");
     assert_eq!(changed["metadata"]["labels"], labels);
     assert_eq!(changed["metadata"]["generation"], 1, "nothing has changed");

@@ -16,12 +16,12 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use super::{Cluster, start};
+use super::{Cluster, start_apiserver};
 
 const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 
 /// Starts a kubelet whose counters show half a core between two requests. Returns its port and the number of requests.
-async fn kubelet(c: &Cluster, tasks: &Tasks) -> (u16, Arc<AtomicI64>) {
+async fn start_fake_kubelet(c: &Cluster, tasks: &Tasks) -> (u16, Arc<AtomicI64>) {
     let localhost = "127.0.0.1".parse().expect("an address");
     let profile = Profile::server("system:node:n1", &["n1".into()], &[localhost]);
     let identity = c.pki.ca().issue(&profile).expect("a certificate");
@@ -56,14 +56,14 @@ async fn kubelet(c: &Cluster, tasks: &Tasks) -> (u16, Arc<AtomicI64>) {
 
 #[tokio::test]
 async fn metrics_are_those_of_the_kubelets() {
-    let (c, tasks) = (start().await, Tasks::default());
-    let (port, requests) = kubelet(&c, &tasks).await;
-    c.put_pod(port).await;
+    let (c, tasks) = (start_apiserver().await, Tasks::default());
+    let (port, requests) = start_fake_kubelet(&c, &tasks).await;
+    c.create_node_and_pod(port).await;
     let get = async |path: &str| {
-        let answer = c
-            .request(Method::GET, &format!("{METRICS}{path}"), Value::Null)
+        let response = c
+            .send_as_admin(Method::GET, &format!("{METRICS}{path}"), Value::Null)
             .await;
-        (answer.status, answer.json())
+        (response.status, response.json())
     };
     let (_, resources) = get("").await;
     assert_eq!(resources["resources"][0]["kind"], "NodeMetrics");
@@ -96,9 +96,9 @@ async fn metrics_are_those_of_the_kubelets() {
     // An APIService with an external server replaces the built-in metrics until it is deleted.
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
     let path = &format!("{services}/v1beta1.metrics.k8s.io");
-    let own = c.request(Method::GET, path, Value::Null).await;
+    let apiservice = c.send_as_admin(Method::GET, path, Value::Null).await;
     assert_eq!(
-        own.status, 404,
+        apiservice.status, 404,
         "the built-in metrics have no APIService, so a manifest can create one"
     );
     let server = json!({"namespace": "kube-system", "name": "metrics-server", "port": 443});
@@ -107,14 +107,16 @@ async fn metrics_are_those_of_the_kubelets() {
         "spec": {"group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100, "versionPriority": 100,
             "service": server, "insecureSkipTLSVerify": true},
     });
-    let answer = c.request(Method::POST, services, service).await;
-    assert_eq!(answer.status, 201, "{:?}", answer.body);
-    let taken = c
-        .request(Method::GET, &format!("{METRICS}/nodes"), Value::Null)
+    let response = c.send_as_admin(Method::POST, services, service).await;
+    assert_eq!(response.status, 201, "{:?}", response.body);
+    let proxied = c
+        .send_as_admin(Method::GET, &format!("{METRICS}/nodes"), Value::Null)
         .await;
-    assert_eq!(taken.status, 503);
+    assert_eq!(proxied.status, 503);
     assert_eq!(
-        c.request(Method::DELETE, path, Value::Null).await.status,
+        c.send_as_admin(Method::DELETE, path, Value::Null)
+            .await
+            .status,
         200
     );
     assert_eq!(get("/nodes").await.0, 200);

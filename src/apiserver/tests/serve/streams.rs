@@ -16,11 +16,11 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
-use super::tunnels::web_server;
-use super::{Cluster, DEADLINE, start};
+use super::tunnels::start_web_server;
+use super::{Cluster, DEADLINE, start_apiserver};
 
 /// Starts a kubelet that answers every request with a log of two lines, and returns its port.
-async fn kubelet(c: &Cluster, tasks: &Tasks) -> u16 {
+async fn start_fake_kubelet(c: &Cluster, tasks: &Tasks) -> u16 {
     let localhost = "127.0.0.1".parse().expect("an address");
     let profile = Profile::server("system:node:n1", &["n1".into()], &[localhost]);
     let identity = c.pki.ca().issue(&profile).expect("a certificate");
@@ -37,8 +37,8 @@ async fn kubelet(c: &Cluster, tasks: &Tasks) -> u16 {
             let request = String::from_utf8_lossy(&request[..n]).to_lowercase();
             assert!(request.starts_with("get /containerlogs/default/web/web"));
             assert!(!request.contains("websocket"), "{request}");
-            let answer = "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\none\ntwo\n";
-            stream.write_all(answer.as_bytes()).await.expect("sent");
+            let response = "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\none\ntwo\n";
+            stream.write_all(response.as_bytes()).await.expect("sent");
             stream.shutdown().await.expect("closed");
         }
     });
@@ -47,22 +47,25 @@ async fn kubelet(c: &Cluster, tasks: &Tasks) -> u16 {
 
 /// The subprotocol that the server has selected, and the messages of a log.
 async fn log_over_websocket(c: &Cluster, protocol: &str) -> (Option<String>, Vec<Message>) {
-    let admin = c.admin();
+    let admin = c.admin_identity();
     let ca = c.pki.ca().cert_pem();
     let tls = kontiki_pki::tls::client(ca, Some(&admin), &["http/1.1"]).expect("a configuration");
     let name = ServerName::try_from("127.0.0.1").expect("a name");
     let connector = TlsConnector::from(Arc::new(tls));
-    let stream = connector.connect(name, c.tcp().await).await.expect("TLS");
+    let stream = connector
+        .connect(name, c.connect_tcp().await)
+        .await
+        .expect("TLS");
     let url = "wss://127.0.0.1/api/v1/namespaces/default/pods/web/log?follow=true";
     let mut request = url.into_client_request().expect("a request");
     if !protocol.is_empty() {
         let value = protocol.parse().expect("a header");
         request.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, value);
     }
-    let (socket, answer) = tokio_tungstenite::client_async(request, stream)
+    let (socket, response) = tokio_tungstenite::client_async(request, stream)
         .await
         .expect("a WebSocket");
-    let chosen = answer.headers().get(SEC_WEBSOCKET_PROTOCOL);
+    let chosen = response.headers().get(SEC_WEBSOCKET_PROTOCOL);
     let chosen = chosen.map(|p| p.to_str().expect("text").to_owned());
     let messages = socket.map(|m| m.expect("a message"));
     let messages = messages.take_while(|m| std::future::ready(!m.is_close()));
@@ -72,9 +75,9 @@ async fn log_over_websocket(c: &Cluster, protocol: &str) -> (Option<String>, Vec
 
 #[tokio::test]
 async fn logs_are_streamed_over_websocket() {
-    let (c, tasks) = (start().await, Tasks::default());
-    let port = kubelet(&c, &tasks).await;
-    c.put_pod(port).await;
+    let (c, tasks) = (start_apiserver().await, Tasks::default());
+    let port = start_fake_kubelet(&c, &tasks).await;
+    c.create_node_and_pod(port).await;
     for protocol in ["", "binary.k8s.io"] {
         let (chosen, messages) = log_over_websocket(&c, protocol).await;
         assert_eq!(chosen.unwrap_or_default(), protocol);
@@ -94,28 +97,28 @@ async fn logs_are_streamed_over_websocket() {
 
 #[tokio::test]
 async fn links_of_proxied_pages_are_rewritten() {
-    let (c, tasks) = (start().await, Tasks::default());
+    let (c, tasks) = (start_apiserver().await, Tasks::default());
     let page = concat!(
         "HTTP/1.1 200 OK\r\ncontent-type: text/html\r\ncontent-length: 21\r\n",
         "connection: close\r\n\r\n<a href=\"/next\">x</a>"
     );
-    let port = web_server(&tasks, page).await;
-    c.put_pod(0).await;
+    let port = start_web_server(&tasks, page).await;
+    c.create_node_and_pod(0).await;
     c.open_tunnel(&tasks).await;
     let proxy = format!("/api/v1/namespaces/default/pods/web:{port}/proxy");
     let redirect = c
-        .request(Method::GET, &format!("{proxy}?a=b"), Value::Null)
+        .send_as_admin(Method::GET, &format!("{proxy}?a=b"), Value::Null)
         .await;
     assert_eq!(redirect.status, 301);
     assert_eq!(redirect.headers[LOCATION], format!("{proxy}/?a=b"));
     let response = c
-        .request(Method::GET, &format!("{proxy}/"), Value::Null)
+        .send_as_admin(Method::GET, &format!("{proxy}/"), Value::Null)
         .await;
     let text = String::from_utf8_lossy(&response.body);
     assert_eq!(text, format!("<a href=\"{proxy}/next\">x</a>"));
     // Nothing listens on the port yet: clients try again.
     let early = "/api/v1/namespaces/default/pods/web:1/proxy/";
-    let early = c.request(Method::GET, early, Value::Null).await;
+    let early = c.send_as_admin(Method::GET, early, Value::Null).await;
     assert_eq!(early.status, 503, "{:?}", early.body);
     let why = early.json()["message"].to_string();
     assert!(

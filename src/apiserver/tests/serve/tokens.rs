@@ -21,60 +21,72 @@ const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 impl Cluster {
     /// The status code of a list of pods with this token: 403 for a valid one, as its user has no rights.
-    async fn code(&self, token: &str) -> u16 {
+    async fn status_with_token(&self, token: &str) -> u16 {
         let pods = "/api/v1/pods";
-        let answer = self.send_as(None, Some(token), Method::GET, pods, "");
-        answer.await.status
+        let response = self.send_with_token(None, Some(token), Method::GET, pods, "");
+        response.await.status
     }
 
     /// A token of the account `robot`.
     async fn robot_token(&self) -> String {
         let path = format!("{ACCOUNTS}/robot/token");
-        let created = self.request(Method::POST, &path, json!({})).await.json();
+        let created = self
+            .send_as_admin(Method::POST, &path, json!({}))
+            .await
+            .json();
         let token = created["status"]["token"].as_str().expect("a token");
         token.to_owned()
     }
 
-    async fn account(&self, name: &str) -> Value {
+    async fn create_service_account(&self, name: &str) -> Value {
         let account =
             json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
-        self.request(Method::POST, ACCOUNTS, account).await.json()
+        self.send_as_admin(Method::POST, ACCOUNTS, account)
+            .await
+            .json()
     }
 }
 
 #[tokio::test]
 async fn tokens_in_secrets_are_valid_and_their_use_is_recorded() {
-    let c = start().await;
-    let account = c.account("robot").await;
+    let c = start_apiserver().await;
+    let account = c.create_service_account("robot").await;
     let uid = account["metadata"]["uid"].as_str().expect("a uid");
-    let token = c.running.token_for_secret(("default", "s"), "robot", uid);
+    let token = c.server.token_for_secret(("default", "s"), "robot", uid);
     let token = token.expect("signed");
-    assert_eq!(c.code(&token).await, 401, "no Secret has it");
+    assert_eq!(c.status_with_token(&token).await, 401, "no Secret has it");
     let annotations = json!({"kubernetes.io/service-account.name": "robot"});
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
         "metadata": {"name": "s", "annotations": annotations}, "data": {"token": STANDARD.encode(&token)}});
-    let created = c.request(Method::POST, SECRETS, secret).await;
+    let created = c.send_as_admin(Method::POST, SECRETS, secret).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
-    assert_eq!(c.code(&token).await, 403);
+    assert_eq!(c.status_with_token(&token).await, 403);
     let path = format!("{SECRETS}/s");
-    let labels = c.request(Method::GET, &path, Value::Null).await.json();
+    let labels = c
+        .send_as_admin(Method::GET, &path, Value::Null)
+        .await
+        .json();
     let last_used = &labels["metadata"]["labels"]["kubernetes.io/legacy-token-last-used"];
     assert!(
         last_used.as_str().is_some_and(|d| d.len() == 10),
         "{labels}"
     );
     let tracking = "/api/v1/namespaces/kube-system/configmaps/kube-apiserver-legacy-service-account-token-tracking";
-    let tracking = c.request(Method::GET, tracking, Value::Null).await.json();
+    let tracking = c
+        .send_as_admin(Method::GET, tracking, Value::Null)
+        .await
+        .json();
     assert_eq!(tracking["data"]["since"], *last_used);
 
     let label = |date: Value| json!({"metadata": {"labels": {"kubernetes.io/legacy-token-invalid-since": date}}});
-    c.request(Method::PATCH, &path, label("2030-01-01".into()))
+    c.send_as_admin(Method::PATCH, &path, label("2030-01-01".into()))
         .await;
-    assert_eq!(c.code(&token).await, 401);
-    c.request(Method::PATCH, &path, label(Value::Null)).await;
-    assert_eq!(c.code(&token).await, 403);
-    c.request(Method::DELETE, &path, Value::Null).await;
-    assert_eq!(c.code(&token).await, 401);
+    assert_eq!(c.status_with_token(&token).await, 401);
+    c.send_as_admin(Method::PATCH, &path, label(Value::Null))
+        .await;
+    assert_eq!(c.status_with_token(&token).await, 403);
+    c.send_as_admin(Method::DELETE, &path, Value::Null).await;
+    assert_eq!(c.status_with_token(&token).await, 401);
     c.tasks.stop().await;
 }
 
@@ -98,7 +110,7 @@ impl Masters {
     async fn start(&self, member: u64) -> (Cluster, Arc<ServiceAccountKeys>) {
         let config = ServiceAccountKeysConfig {
             peer_ca_key_pem: self.keys.peer_ca_key_pem.clone(),
-            member,
+            member_id: member,
             masters: Arc::new(TwoMembers),
             clock: Arc::new(self.clock.clone()),
         };
@@ -119,7 +131,7 @@ async fn a_new_key_signs_at_all_masters_and_earlier_tokens_stay_valid() {
         clock: FakeClock::at(jiff::Timestamp::now() - SIGNING_DELAY),
     };
     let ((a, keys), (b, other_keys)) = (masters.start(1).await, masters.start(2).await);
-    a.account("robot").await;
+    a.create_service_account("robot").await;
     let key_of = |token: &str| token.split('.').next().map(str::to_owned);
     let old = a.robot_token().await;
 
@@ -139,8 +151,16 @@ async fn a_new_key_signs_at_all_masters_and_earlier_tokens_stay_valid() {
     assert_ne!(key_of(&old), key_of(&new));
     let (restarted, _) = masters.start(1).await;
     for c in [&a, &b, &restarted] {
-        assert_eq!((c.code(&old).await, c.code(&new).await), (403, 403));
-        let published = c.request(Method::GET, "/openid/v1/jwks", Value::Null).await;
+        assert_eq!(
+            (
+                c.status_with_token(&old).await,
+                c.status_with_token(&new).await
+            ),
+            (403, 403)
+        );
+        let published = c
+            .send_as_admin(Method::GET, "/openid/v1/jwks", Value::Null)
+            .await;
         let published = published.json();
         assert_eq!(published["keys"].as_array().map(Vec::len), Some(2));
     }
@@ -150,7 +170,7 @@ async fn a_new_key_signs_at_all_masters_and_earlier_tokens_stay_valid() {
 }
 
 /// The header (0) or the claims (1) of a token.
-fn part(token: &str, index: usize) -> Value {
+fn decode_jwt_part(token: &str, index: usize) -> Value {
     let encoded = token.split('.').nth(index).expect("a JWT");
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(encoded).expect("base64")).expect("JSON")
 }
@@ -166,7 +186,7 @@ async fn an_imported_rsa_key_signs_with_rs256_once_all_masters_read_it() {
         keys.rotate(pem).await.expect_err("refused").to_string()
     };
     let (a, keys) = masters.start(1).await;
-    a.account("robot").await;
+    a.create_service_account("robot").await;
     let old = a.robot_token().await;
     for (pem, why) in [
         ("text", "no unencrypted private key"),
@@ -192,18 +212,33 @@ async fn an_imported_rsa_key_signs_with_rs256_once_all_masters_read_it() {
     rotated.expect("both masters register");
     assert!(keys.has_rsa_key());
     let new = b.robot_token().await;
-    assert_eq!(part(&new, 0)["alg"], "RS256");
-    assert_eq!((a.code(&old).await, a.code(&new).await), (403, 403));
+    assert_eq!(decode_jwt_part(&new, 0)["alg"], "RS256");
+    assert_eq!(
+        (
+            a.status_with_token(&old).await,
+            a.status_with_token(&new).await
+        ),
+        (403, 403)
+    );
     let (message, _) = new.rsplit_once('.').expect("a JWT");
     let other_token = b.robot_token().await;
     let (_, other_signature) = other_token.rsplit_once('.').expect("a JWT");
-    assert_eq!(a.code(&format!("{message}.{other_signature}")).await, 401);
-    let discovery = a.request(Method::GET, DISCOVERY, Value::Null).await.json();
+    assert_eq!(
+        a.status_with_token(&format!("{message}.{other_signature}"))
+            .await,
+        401
+    );
+    let discovery = a
+        .send_as_admin(Method::GET, DISCOVERY, Value::Null)
+        .await
+        .json();
     let algorithms = &discovery["id_token_signing_alg_values_supported"];
     assert_eq!(*algorithms, json!(["ES256", "RS256"]));
-    let published = a.request(Method::GET, "/openid/v1/jwks", Value::Null).await;
+    let published = a
+        .send_as_admin(Method::GET, "/openid/v1/jwks", Value::Null)
+        .await;
     let published = &published.json()["keys"][1];
-    assert_eq!(published["kid"], part(&new, 0)["kid"]);
+    assert_eq!(published["kid"], decode_jwt_part(&new, 0)["kid"]);
     assert_eq!(published["e"], "AQAB");
 
     masters.clock.advance(SIGNING_DELAY);
@@ -231,19 +266,28 @@ async fn tokens_of_an_earlier_issuer_are_valid_while_its_url_is_listed() {
     };
     let before = start("https://old", &[]).await;
     let after = start("https://new", &["https://old"]).await;
-    before.account("robot").await;
+    before.create_service_account("robot").await;
     let (old, new) = (before.robot_token().await, after.robot_token().await);
-    let claims = part(&new, 1);
+    let claims = decode_jwt_part(&new, 1);
     assert_eq!(claims["iss"], "https://new");
     assert_eq!(claims["aud"], json!(["https://new"]));
-    assert_eq!((after.code(&old).await, after.code(&new).await), (403, 403));
-    assert_eq!(before.code(&new).await, 401);
+    assert_eq!(
+        (
+            after.status_with_token(&old).await,
+            after.status_with_token(&new).await
+        ),
+        (403, 403)
+    );
+    assert_eq!(before.status_with_token(&new).await, 401);
     let reviews = "/apis/authentication.k8s.io/v1/tokenreviews";
     let review = json!({"spec": {"token": old}});
-    let review = after.request(Method::POST, reviews, review).await.json();
+    let review = after
+        .send_as_admin(Method::POST, reviews, review)
+        .await
+        .json();
     assert_eq!(review["status"]["audiences"], json!(["https://old"]));
     let discovery = after
-        .request(Method::GET, DISCOVERY, Value::Null)
+        .send_as_admin(Method::GET, DISCOVERY, Value::Null)
         .await
         .json();
     assert_eq!(discovery["issuer"], "https://new");
@@ -254,17 +298,17 @@ async fn tokens_of_an_earlier_issuer_are_valid_while_its_url_is_listed() {
 }
 
 #[tokio::test]
-async fn only_the_default_token_of_a_pod_outlives_its_renewal() {
-    let c = start().await;
-    c.account("robot").await;
+async fn only_the_default_token_of_a_pod_gets_an_extended_lifetime() {
+    let c = start_apiserver().await;
+    c.create_service_account("robot").await;
     let spec = json!({"serviceAccountName": "robot", "containers": [{"name": "c", "image": "i"}]});
     let pod = json!({"metadata": {"name": "p"}, "spec": spec});
     let created = c
-        .request(Method::POST, "/api/v1/namespaces/default/pods", pod)
+        .send_as_admin(Method::POST, "/api/v1/namespaces/default/pods", pod)
         .await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "name": "p"});
-    for (spec, life) in [
+    for (spec, lifetime_seconds) in [
         (
             json!({"expirationSeconds": 3607, "boundObjectRef": pod}),
             365 * 24 * 3600,
@@ -281,12 +325,12 @@ async fn only_the_default_token_of_a_pod_outlives_its_renewal() {
     ] {
         let path = format!("{ACCOUNTS}/robot/token");
         let issued = c
-            .request(Method::POST, &path, json!({"spec": spec}))
+            .send_as_admin(Method::POST, &path, json!({"spec": spec}))
             .await
             .json();
-        let claims = part(issued["status"]["token"].as_str().expect("a token"), 1);
+        let claims = decode_jwt_part(issued["status"]["token"].as_str().expect("a token"), 1);
         let seconds = |key: &str| claims[key].as_i64().expect("a time");
-        assert_eq!(seconds("exp") - seconds("iat"), life, "{spec}");
+        assert_eq!(seconds("exp") - seconds("iat"), lifetime_seconds, "{spec}");
         let renewal = issued["status"]["expirationTimestamp"]
             .as_str()
             .expect("a time");
@@ -301,8 +345,8 @@ async fn only_the_default_token_of_a_pod_outlives_its_renewal() {
 
 #[tokio::test]
 async fn streams_with_a_token_do_not_count_as_unauthenticated_connections() {
-    let c = start().await;
-    c.account("robot").await;
+    let c = start_apiserver().await;
+    c.create_service_account("robot").await;
     let token = c.robot_token().await;
     let mut open = Vec::new();
     // One address may have 256 connections that have not authenticated.
@@ -312,8 +356,8 @@ async fn streams_with_a_token_do_not_count_as_unauthenticated_connections() {
             .header("authorization", format!("Bearer {token}"))
             .body(Full::default());
         let mut sender = c.connect(None).await;
-        let answer = sender.send_request(log.expect("a request")).await;
-        let body = answer.expect("an answer").into_body();
+        let response = sender.send_request(log.expect("a request")).await;
+        let body = response.expect("an answer").into_body();
         body.collect().await.expect("a body");
         open.push(sender);
     }

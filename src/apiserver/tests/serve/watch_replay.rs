@@ -5,8 +5,8 @@ use super::*;
 
 #[tokio::test]
 async fn old_revisions_are_replayed_unless_most_changes_are_not_selected() {
-    let c = start().await;
-    let api = &c.running.in_process;
+    let c = start_apiserver().await;
+    let api = &c.server.in_process;
     let client = Client::new(api.clone(), "test");
     let create = async |namespace: &str, object: Value| {
         let created = client.create(known::configmaps(), namespace, &object).await;
@@ -47,28 +47,38 @@ async fn old_revisions_are_replayed_unless_most_changes_are_not_selected() {
     let error = first_event("app=other", "")
         .await
         .expect_err("a list is cheaper");
-    assert_eq!(error.refusal().map(kontiki_api::ApiError::code), Some(410));
+    assert_eq!(
+        error.api_error().map(kontiki_api::ApiError::code),
+        Some(410)
+    );
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn watches_resume_after_a_restart() {
-    let c = start().await;
-    let list = c.request(Method::GET, CONFIGMAPS, Value::Null).await.json();
+    let c = start_apiserver().await;
+    let list = c
+        .send_as_admin(Method::GET, CONFIGMAPS, Value::Null)
+        .await
+        .json();
     let revision = list["metadata"]["resourceVersion"]
         .as_str()
         .expect("a revision")
         .to_owned();
-    c.request(Method::POST, CONFIGMAPS, configmap("a")).await;
-    c.request(Method::DELETE, &format!("{CONFIGMAPS}/a"), Value::Null)
+    c.send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
+        .await;
+    c.send_as_admin(Method::DELETE, &format!("{CONFIGMAPS}/a"), Value::Null)
         .await;
     c.tasks.stop().await;
-    let again = start_on(c.store.clone()).await;
-    again
-        .request(Method::POST, CONFIGMAPS, configmap("b"))
+    let restarted = start_on_store(c.store.clone()).await;
+    restarted
+        .send_as_admin(Method::POST, CONFIGMAPS, configmap("b"))
         .await;
     let path = format!("{CONFIGMAPS}?watch=1&timeoutSeconds=1&resourceVersion={revision}");
-    let observed = again.request(Method::GET, &path, Value::Null).await.body;
+    let observed = restarted
+        .send_as_admin(Method::GET, &path, Value::Null)
+        .await
+        .body;
     let lines = observed.split(|b| *b == b'\n').filter(|l| !l.is_empty());
     let events: Vec<(String, String)> = lines
         .map(|l| serde_json::from_slice::<Value>(l).expect("an event"))
@@ -88,5 +98,5 @@ async fn watches_resume_after_a_restart() {
             event("ADDED", "b")
         ]
     );
-    again.tasks.stop().await;
+    restarted.tasks.stop().await;
 }

@@ -4,7 +4,7 @@ use futures::StreamExt;
 use kontiki_api::catalogue::known;
 use kontiki_reconcile::{Client, ListParams, WatchEvent, WatchParams, WatchStream};
 
-use super::{Cluster, DEADLINE, configmap, start};
+use super::{Cluster, DEADLINE, configmap, start_apiserver};
 
 /// More than the cooperative budget of a tokio task.
 const EVENTS: usize = 400;
@@ -13,7 +13,7 @@ const OVERFLOWING_EVENTS: usize = 1100;
 
 /// Opens a watch of ConfigMaps, and creates `count` of them without reading from it.
 async fn unread_watch(cluster: &Cluster, count: usize) -> WatchStream {
-    let (api, r) = (cluster.running.in_process.clone(), known::configmaps());
+    let (api, r) = (cluster.server.in_process.clone(), known::configmaps());
     let page = api.list(r, ListParams::default()).await.expect("a list");
     let params = WatchParams {
         resource_version: page.resource_version,
@@ -31,10 +31,13 @@ async fn unread_watch(cluster: &Cluster, count: usize) -> WatchStream {
 
 #[tokio::test]
 async fn a_bookmark_does_not_overtake_queued_events() {
-    let c = start().await;
-    let api = c.running.in_process.clone();
+    let c = start_apiserver().await;
+    let api = c.server.in_process.clone();
     let mut watch = unread_watch(&c, EVENTS).await;
-    let upto = api.progress().await.expect("the store answers");
+    let progress_revision = api
+        .request_watch_progress()
+        .await
+        .expect("the store answers");
     // Tokio renews the cooperative budget whenever the task yields, so this loop must await nothing but the watch.
     let mut received = 0;
     let bookmark = tokio::time::timeout(DEADLINE, async {
@@ -48,16 +51,18 @@ async fn a_bookmark_does_not_overtake_queued_events() {
     });
     let bookmark = bookmark.await.expect("in time");
     assert_eq!(received, EVENTS, "the bookmark {bookmark} came too early");
-    assert!(bookmark.parse::<u64>().expect("a revision") >= upto);
+    assert!(bookmark.parse::<u64>().expect("a revision") >= progress_revision);
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn a_watch_that_has_fallen_behind_ends_without_a_bookmark() {
-    let c = start().await;
-    let api = c.running.in_process.clone();
+    let c = start_apiserver().await;
+    let api = c.server.in_process.clone();
     let watch = unread_watch(&c, OVERFLOWING_EVENTS).await;
-    api.progress().await.expect("the store answers");
+    api.request_watch_progress()
+        .await
+        .expect("the store answers");
     // The queue holds a multiple of the cooperative budget, so a whole budget ends with its last event.
     tokio::task::yield_now().await;
     let events = tokio::time::timeout(DEADLINE, watch.collect::<Vec<_>>()).await;

@@ -22,14 +22,14 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use super::custom_resources::{WIDGETS, define, widget};
-use super::{CONFIGMAPS, Cluster, DEADLINE, configmap, start};
+use super::custom_resources::{WIDGETS, define_widgets, widget};
+use super::{CONFIGMAPS, Cluster, DEADLINE, configmap, start_apiserver};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const REGISTRATION: &str = "/apis/admissionregistration.k8s.io/v1";
 
 /// A server with a webhook for each path.
-pub(super) struct Webhooks {
+pub(super) struct FakeWebhookServer {
     pub(super) url: String,
     pub(super) ca: Ca,
     connections: AtomicUsize,
@@ -38,8 +38,8 @@ pub(super) struct Webhooks {
     tasks: Tasks,
 }
 
-impl Webhooks {
-    pub(super) async fn start(alpn: &[&str]) -> Arc<Webhooks> {
+impl FakeWebhookServer {
+    pub(super) async fn start(alpn: &[&str]) -> Arc<FakeWebhookServer> {
         let ca = Ca::create("webhooks").expect("a CA");
         let localhost = Ipv4Addr::LOCALHOST.into();
         let identity = ca.issue(&Profile::server("webhook", &[], &[localhost]));
@@ -47,7 +47,7 @@ impl Webhooks {
         let acceptor = TlsAcceptor::from(Arc::new(tls.expect("a configuration")));
         let listener = TcpListener::bind((localhost, 0)).await;
         let listener = listener.expect("a free port");
-        let webhooks = Arc::new(Webhooks {
+        let webhooks = Arc::new(FakeWebhookServer {
             url: format!("https://{}", listener.local_addr().expect("bound")),
             ca,
             connections: AtomicUsize::new(0),
@@ -66,7 +66,7 @@ impl Webhooks {
                     server.connections.fetch_add(1, Ordering::SeqCst);
                     let service = service_fn(move |request| {
                         let server = server.clone();
-                        async move { server.answer(request).await }
+                        async move { server.respond(request).await }
                     });
                     let connection = auto::Builder::new(TokioExecutor::new());
                     drop(
@@ -81,7 +81,7 @@ impl Webhooks {
     }
 
     /// Responds to a review; the URL path selects the behaviour. An error closes the connection.
-    async fn answer(
+    async fn respond(
         &self,
         request: Request<Incoming>,
     ) -> Result<Response<Full<Bytes>>, std::io::Error> {
@@ -94,7 +94,7 @@ impl Webhooks {
         // These faults are the same for both kinds of review.
         let is_common_fault = matches!(&*path, "/redirect" | "/garbage" | "/broken" | "/close");
         if review["kind"] == "ConversionReview" && !is_common_fault {
-            let answer = super::conversion::answer(&path, &review).await;
+            let answer = super::conversion::conversion_response(&path, &review).await;
             return Ok(Response::new(Full::new(answer.to_string().into())));
         }
         let mut response = json!({"uid": request["uid"], "allowed": true});
@@ -180,7 +180,7 @@ impl Webhooks {
     }
 
     /// An entry for a webhook configuration that calls `path` on this server for `resource`. `fields` override the defaults.
-    pub(super) fn webhook(&self, path: &str, resource: &str, fields: Value) -> Value {
+    pub(super) fn webhook_entry(&self, path: &str, resource: &str, fields: Value) -> Value {
         let mut webhook = json!({
             "name": format!("{path}.example.com"), "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 5,
             "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": [resource]}],
@@ -194,7 +194,7 @@ impl Webhooks {
     }
 
     /// How often a path was called.
-    pub(super) fn calls(&self, path: &str) -> usize {
+    pub(super) fn call_count(&self, path: &str) -> usize {
         self.requests
             .lock()
             .iter()
@@ -207,7 +207,7 @@ impl Cluster {
     async fn configure(&self, kind: &str, name: &str, webhooks: Vec<Value>) {
         let path = format!("{REGISTRATION}/{}s", kind.to_lowercase());
         let configuration = json!({"kind": kind, "apiVersion": "admissionregistration.k8s.io/v1", "metadata": {"name": name}, "webhooks": webhooks});
-        let created = self.request(Method::POST, &path, configuration).await;
+        let created = self.send_as_admin(Method::POST, &path, configuration).await;
         assert_eq!(created.status, 201, "{:?}", created.body);
         assert!(created.headers.get("warning").is_none());
     }
@@ -225,61 +225,73 @@ impl Cluster {
 
 #[tokio::test]
 async fn mutating_webhooks_change_objects_in_order() {
-    let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
-    let hook = |path, fields| hooks.webhook(path, "configmaps", fields);
-    let again = json!({"reinvocationPolicy": "IfNeeded"});
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["http/1.1"]).await,
+    );
+    let hook = |path, fields| hooks.webhook_entry(path, "configmaps", fields);
+    let reinvoked = json!({"reinvocationPolicy": "IfNeeded"});
     // Webhooks are called in the order of their configurations' names, then in their order within a configuration.
     c.configure_mutating("z", vec![hook("once", json!({}))])
         .await;
-    c.configure_mutating("y", vec![hook("b", again), hook("a", json!({}))])
+    c.configure_mutating("y", vec![hook("b", reinvoked), hook("a", json!({}))])
         .await;
-    let created = c.request(Method::POST, CONFIGMAPS, configmap("x")).await;
+    let created = c
+        .send_as_admin(Method::POST, CONFIGMAPS, configmap("x"))
+        .await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     assert_eq!(
         created.json()["data"],
         json!({"x": "1", "order": "bab", "once": "1"})
     );
     assert_eq!(
-        (hooks.calls("/a"), hooks.calls("/b"), hooks.calls("/once")),
+        (
+            hooks.call_count("/a"),
+            hooks.call_count("/b"),
+            hooks.call_count("/once")
+        ),
         (1, 2, 1)
     );
 
-    let pods = hooks.webhook("container", "pods", json!({}));
+    let pods = hooks.webhook_entry("container", "pods", json!({}));
     c.configure_mutating("pods", vec![pods]).await;
     let account = json!({"metadata": {"name": "default"}});
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    c.request(Method::POST, accounts, account).await;
+    c.send_as_admin(Method::POST, accounts, account).await;
     let pod =
         json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let pod = c
-        .request(Method::POST, "/api/v1/namespaces/default/pods", pod)
+        .send_as_admin(Method::POST, "/api/v1/namespaces/default/pods", pod)
         .await;
     assert_eq!(pod.status, 201, "{:?}", pod.body);
     let added = &pod.json()["spec"]["initContainers"][0];
     assert_eq!(added["terminationMessagePolicy"], "File", "it has defaults");
     assert!(added["volumeMounts"].is_array(), "other plugins run again");
 
-    let binding = hooks.webhook("annotate", "pods/binding", json!({}));
+    let binding = hooks.webhook_entry("annotate", "pods/binding", json!({}));
     c.configure_mutating("bindings", vec![binding]).await;
     let binding = json!({"metadata": {"name": "p"}, "target": {"kind": "Node", "name": "n"}});
     let pod = "/api/v1/namespaces/default/pods/p";
     let bound = c
-        .request(Method::POST, &format!("{pod}/binding"), binding)
+        .send_as_admin(Method::POST, &format!("{pod}/binding"), binding)
         .await;
     assert_eq!(bound.status, 201, "{:?}", bound.body);
-    let pod = c.request(Method::GET, pod, Value::Null).await.json();
+    let pod = c.send_as_admin(Method::GET, pod, Value::Null).await.json();
     assert_eq!(pod["metadata"]["annotations"]["zone"], "a");
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn custom_resources_are_patched_in_the_version_of_the_rule() {
-    let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
-    define(&c).await;
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["http/1.1"]).await,
+    );
+    define_widgets(&c).await;
     let rules = json!([{"apiGroups": ["example.com"], "apiVersions": ["v2"], "operations": ["CREATE"], "resources": ["widgets"]}]);
-    let hook = hooks.webhook("widget", "", json!({"rules": rules}));
+    let hook = hooks.webhook_entry("widget", "", json!({"rules": rules}));
     c.configure_mutating("widgets", vec![hook]).await;
-    let created = c.request(Method::POST, WIDGETS, widget("w", json!({"size": "S"})));
+    let created = c.send_as_admin(Method::POST, WIDGETS, widget("w", json!({"size": "S"})));
     let created = created.await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     let created = created.json();
@@ -302,21 +314,26 @@ async fn custom_resources_are_patched_in_the_version_of_the_rule() {
 
 #[tokio::test]
 async fn validating_webhooks_refuse_requests() {
-    let (c, hooks) = (start().await, Webhooks::start(&["h2"]).await);
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["h2"]).await,
+    );
     let rules = |operation: &str, resources: &str| json!({"rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": [operation], "resources": [resources]}]});
-    let deny = hooks.webhook("deny", "", rules("DELETE", "configmaps"));
-    let mut attach = hooks.webhook("deny", "", rules("CONNECT", "pods/attach"));
+    let deny = hooks.webhook_entry("deny", "", rules("DELETE", "configmaps"));
+    let mut attach = hooks.webhook_entry("deny", "", rules("CONNECT", "pods/attach"));
     attach["name"] = "attach.example.com".into();
-    let warn = hooks.webhook("warn", "configmaps", json!({}));
+    let warn = hooks.webhook_entry("warn", "configmaps", json!({}));
     c.configure_validating("v", vec![deny, warn, attach]).await;
 
-    let created = c.request(Method::POST, CONFIGMAPS, configmap("x")).await;
+    let created = c
+        .send_as_admin(Method::POST, CONFIGMAPS, configmap("x"))
+        .await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     let warning = created.headers.get("warning").expect("a warning");
     assert_eq!(warning, "299 - \"mind the gap\"");
 
     let path = format!("{CONFIGMAPS}/x?gracePeriodSeconds=3&dryRun=All");
-    let refused = c.request(Method::DELETE, &path, Value::Null).await;
+    let refused = c.send_as_admin(Method::DELETE, &path, Value::Null).await;
     let status = refused.json();
     let message = "admission webhook \"deny.example.com\" denied the request: no tea";
     assert_eq!((refused.status, &status["reason"]), (418, &json!("Coffee")));
@@ -337,27 +354,30 @@ async fn validating_webhooks_refuse_requests() {
     );
 
     let attach = "/api/v1/namespaces/default/pods/p/attach?stdin=1";
-    let refused = c.request(Method::POST, attach, Value::Null).await;
+    let refused = c.send_as_admin(Method::POST, attach, Value::Null).await;
     assert_eq!(refused.status, 418, "{:?}", refused.body);
 
     // All calls went over a few connections.
     for _ in 0..10 {
-        c.request(Method::GET, CONFIGMAPS, Value::Null).await;
-        c.request(
+        c.send_as_admin(Method::GET, CONFIGMAPS, Value::Null).await;
+        c.send_as_admin(
             Method::PATCH,
             &format!("{CONFIGMAPS}/x"),
             json!({"data": {"y": "2"}}),
         )
         .await;
     }
-    assert!(hooks.calls("/warn") > 10);
+    assert!(hooks.call_count("/warn") > 10);
     assert!(hooks.connections.load(Ordering::SeqCst) <= 4);
     c.tasks.stop().await;
 }
 
 #[tokio::test]
-async fn bad_webhooks_cost_only_their_requests() {
-    let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
+async fn faulty_webhooks_fail_requests_according_to_their_failure_policy() {
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["http/1.1"]).await,
+    );
     let server = &hooks.url;
     let post = |path: &str, why: &str| {
         format!("failed to call webhook: Post \"{server}/{path}?timeout=5s\": {why}")
@@ -373,51 +393,57 @@ async fn bad_webhooks_cost_only_their_requests() {
         ("uid", format!("{invalid}expected response.uid=")),
         ("undecodable", undecodable.to_owned()),
     ] {
-        let fail = hooks.webhook(path, "configmaps", json!({}));
+        let fail = hooks.webhook_entry(path, "configmaps", json!({}));
         c.configure_mutating(path, vec![fail]).await;
-        let refused = c.request(Method::POST, CONFIGMAPS, configmap(path)).await;
+        let refused = c.send_as_admin(Method::POST, CONFIGMAPS, configmap(path)).await;
         let status = refused.json();
         let message = status["message"].as_str().expect("a message");
         let start = format!("Internal error occurred: failed calling webhook \"{path}.example.com\": {expected}");
         assert!(message.starts_with(&start), "{message}\nis not\n{start}");
         assert_eq!((refused.status, &status["reason"]), (500, &json!("InternalError")));
-        assert_eq!(hooks.calls(&format!("/{path}")), 1, "{path}");
+        assert_eq!(hooks.call_count(&format!("/{path}")), 1, "{path}");
 
         let configuration = format!("{REGISTRATION}/mutatingwebhookconfigurations/{path}");
-        let ignore = hooks.webhook(path, "configmaps", json!({"failurePolicy": "Ignore"}));
-        let changed = c.request(Method::PATCH, &configuration, json!({"webhooks": [ignore]})).await;
+        let ignore = hooks.webhook_entry(path, "configmaps", json!({"failurePolicy": "Ignore"}));
+        let changed = c.send_as_admin(Method::PATCH, &configuration, json!({"webhooks": [ignore]})).await;
         assert_eq!(changed.status, 200, "{:?}", changed.body);
-        let created = c.request(Method::POST, CONFIGMAPS, configmap(path)).await;
+        let created = c.send_as_admin(Method::POST, CONFIGMAPS, configmap(path)).await;
         assert_eq!(created.status, 201, "{path}: {:?}", created.body);
-        let deleted = c.request(Method::DELETE, &configuration, Value::Null).await;
+        let deleted = c.send_as_admin(Method::DELETE, &configuration, Value::Null).await;
         assert_eq!(deleted.status, 200, "a faulty webhook does not block the deletion of its configuration");
     }
     // A patch that cannot be applied is an error, whatever the `failurePolicy` is.
     for path in ["impossible", "type"] {
-        let ignore = hooks.webhook(path, "configmaps", json!({"failurePolicy": "Ignore"}));
+        let ignore = hooks.webhook_entry(path, "configmaps", json!({"failurePolicy": "Ignore"}));
         c.configure_mutating(path, vec![ignore]).await;
-        let refused = c.request(Method::POST, CONFIGMAPS, configmap(path)).await;
+        let refused = c
+            .send_as_admin(Method::POST, CONFIGMAPS, configmap(path))
+            .await;
         assert_eq!(refused.status, 500, "{path}: {:?}", refused.body);
         let configuration = format!("{REGISTRATION}/mutatingwebhookconfigurations/{path}");
-        c.request(Method::DELETE, &configuration, Value::Null).await;
+        c.send_as_admin(Method::DELETE, &configuration, Value::Null)
+            .await;
     }
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn a_webhook_that_hangs_delays_no_other_request() {
-    let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["http/1.1"]).await,
+    );
     // Writes that are charged to a quota, and writes of Services, are serialized; webhooks must be called before the lock is taken.
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"secrets": "9"}}});
     let quotas = "/api/v1/namespaces/default/resourcequotas";
-    c.request(Method::POST, quotas, quota).await;
+    c.send_as_admin(Method::POST, quotas, quota).await;
     let status = json!({"status": {"hard": {"secrets": "9"}, "used": {"secrets": "0"}}});
-    c.request(Method::PATCH, &format!("{quotas}/q/status"), status)
+    c.send_as_admin(Method::PATCH, &format!("{quotas}/q/status"), status)
         .await;
     let slow = json!({"objectSelector": {"matchLabels": {"slow": "yes"}}, "timeoutSeconds": 2});
     let services = "/api/v1/namespaces/default/services";
     let both = ["secrets", "services"].map(|resource| {
-        let mut webhook = hooks.webhook("hang", resource, slow.clone());
+        let mut webhook = hooks.webhook_entry("hang", resource, slow.clone());
         webhook["name"] = format!("{resource}.example.com").into();
         webhook
     });
@@ -434,7 +460,7 @@ async fn a_webhook_that_hangs_delays_no_other_request() {
     let started = Instant::now();
     let slow = async |path| {
         let refused = c
-            .request(Method::POST, path, object(path, "slow", "yes"))
+            .send_as_admin(Method::POST, path, object(path, "slow", "yes"))
             .await;
         (refused.status, refused.json()["message"].to_string())
     };
@@ -448,12 +474,13 @@ async fn a_webhook_that_hangs_delays_no_other_request() {
             .await
             .expect("both webhooks are called");
         let created = c
-            .request(Method::POST, path, object(path, "fast", "no"))
+            .send_as_admin(Method::POST, path, object(path, "fast", "no"))
             .await;
         assert_eq!(created.status, 201, "{:?}", created.body);
         started.elapsed()
     };
-    let (a, b, c_, d) = tokio::join!(slow(SECRETS), slow(services), fast(SECRETS), fast(services));
+    let (a, b, secret_time, service_time) =
+        tokio::join!(slow(SECRETS), slow(services), fast(SECRETS), fast(services));
     for (status, message) in [a, b] {
         assert_eq!(status, 500);
         assert!(
@@ -462,25 +489,33 @@ async fn a_webhook_that_hangs_delays_no_other_request() {
         );
     }
     let limit = Duration::from_secs(2);
-    assert!(c_ < limit && d < limit, "{c_:?} {d:?}");
+    assert!(
+        secret_time < limit && service_time < limit,
+        "{secret_time:?} {service_time:?}"
+    );
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn a_webhook_that_forbids_deletions_does_not_stop_evictions() {
-    let (c, hooks) = (start().await, Webhooks::start(&["h2"]).await);
-    c.put_pod(0).await;
-    c.configure_validating("v", vec![hooks.webhook("deny", "pods", json!({}))])
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["h2"]).await,
+    );
+    c.create_node_and_pod(0).await;
+    c.configure_validating("v", vec![hooks.webhook_entry("deny", "pods", json!({}))])
         .await;
     let pod = "/api/v1/namespaces/default/pods/web";
     assert_eq!(
-        c.request(Method::DELETE, pod, Value::Null).await.status,
+        c.send_as_admin(Method::DELETE, pod, Value::Null)
+            .await
+            .status,
         418
     );
     let eviction =
         json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "web"}});
     let evicted = c
-        .request(Method::POST, &format!("{pod}/eviction"), eviction)
+        .send_as_admin(Method::POST, &format!("{pod}/eviction"), eviction)
         .await;
     assert_eq!(evicted.status, 201, "{:?}", evicted.body);
     c.tasks.stop().await;
@@ -488,18 +523,24 @@ async fn a_webhook_that_forbids_deletions_does_not_stop_evictions() {
 
 #[tokio::test]
 async fn names_are_generated_between_mutating_and_validating_webhooks() {
-    let (c, hooks) = (start().await, Webhooks::start(&["h2"]).await);
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["h2"]).await,
+    );
     let labelled = json!({"namespaceSelector": {"matchLabels": {"a": "b"}}});
     let mutating = vec![
-        hooks.webhook("prefix", "configmaps", json!({})),
-        hooks.webhook("deny", "namespaces", labelled),
+        hooks.webhook_entry("prefix", "configmaps", json!({})),
+        hooks.webhook_entry("deny", "namespaces", labelled),
     ];
     c.configure_mutating("m", mutating).await;
-    c.configure_validating("v", vec![hooks.webhook("allow", "configmaps", json!({}))])
-        .await;
+    c.configure_validating(
+        "v",
+        vec![hooks.webhook_entry("allow", "configmaps", json!({}))],
+    )
+    .await;
     let unnamed = json!({"metadata": {"generateName": "x-"}});
     let created = c
-        .request(Method::POST, CONFIGMAPS, unnamed.clone())
+        .send_as_admin(Method::POST, CONFIGMAPS, unnamed.clone())
         .await
         .json();
     let name = created["metadata"]["name"].as_str().expect("a name");
@@ -511,14 +552,19 @@ async fn names_are_generated_between_mutating_and_validating_webhooks() {
         .map(|(_, r)| r["name"].clone())
         .collect();
     assert_eq!(names, [Value::Null, name.into()]);
-    let namespace = c.request(Method::POST, "/api/v1/namespaces", unnamed).await;
+    let namespace = c
+        .send_as_admin(Method::POST, "/api/v1/namespaces", unnamed)
+        .await;
     assert_eq!(namespace.status, 201, "the selector does not match it");
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn reviews_are_sent_to_webhooks_but_not_to_policies() {
-    let (c, hooks) = (start().await, Webhooks::start(&["h2"]).await);
+    let (c, hooks) = (
+        start_apiserver().await,
+        FakeWebhookServer::start(&["h2"]).await,
+    );
     let rule = json!({"apiGroups": ["authorization.k8s.io"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*"]});
     let policy = json!({"metadata": {"name": "p"}, "spec": {
         "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}],
@@ -526,40 +572,40 @@ async fn reviews_are_sent_to_webhooks_but_not_to_policies() {
     let binding = json!({"metadata": {"name": "p"}, "spec": {"policyName": "p", "validationActions": ["Deny"]}});
     for (plural, object) in [("policies", policy), ("policybindings", binding)] {
         let path = format!("{REGISTRATION}/validatingadmission{plural}");
-        let created = c.request(Method::POST, &path, object).await;
+        let created = c.send_as_admin(Method::POST, &path, object).await;
         assert_eq!(created.status, 201, "{:?}", created.body);
     }
     let validating = vec![
-        hooks.webhook("deny", "tokenreviews", json!({})),
-        hooks.webhook("allow", "localsubjectaccessreviews", json!({})),
+        hooks.webhook_entry("deny", "tokenreviews", json!({})),
+        hooks.webhook_entry("allow", "localsubjectaccessreviews", json!({})),
     ];
     c.configure_validating("v", validating).await;
-    let annotate = hooks.webhook("annotate", "selfsubjectrulesreviews", json!({}));
+    let annotate = hooks.webhook_entry("annotate", "selfsubjectrulesreviews", json!({}));
     c.configure_mutating("m", vec![annotate]).await;
 
     let path = "/apis/authentication.k8s.io/v1/tokenreviews";
     let refused = c
-        .request(Method::POST, path, json!({"spec": {"token": "t"}}))
+        .send_as_admin(Method::POST, path, json!({"spec": {"token": "t"}}))
         .await;
     assert_eq!(refused.status, 418, "{:?}", refused.body);
 
     let path = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
     let reviewed = c
-        .request(
+        .send_as_admin(
             Method::POST,
             path,
             json!({"spec": {"namespace": "default"}}),
         )
         .await;
     assert_eq!(reviewed.status, 201, "{:?}", reviewed.body);
-    assert_eq!(hooks.calls("/annotate"), 1);
+    assert_eq!(hooks.call_count("/annotate"), 1);
 
     // The namespace of an access review need not exist.
     let path = "/apis/authorization.k8s.io/v1/namespaces/missing/localsubjectaccessreviews";
     let attributes = json!({"namespace": "missing", "verb": "get", "resource": "pods"});
     let review = json!({"spec": {"user": "u", "resourceAttributes": attributes}});
-    let reviewed = c.request(Method::POST, path, review).await;
+    let reviewed = c.send_as_admin(Method::POST, path, review).await;
     assert_eq!(reviewed.status, 201, "{:?}", reviewed.body);
-    assert_eq!(hooks.calls("/allow"), 1);
+    assert_eq!(hooks.call_count("/allow"), 1);
     c.tasks.stop().await;
 }

@@ -14,7 +14,7 @@ use kontiki_api::{ApiError, Reason, object};
 use kontiki_base::Clock;
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{
-    GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE, USER_PREFIX, is_extra_group,
+    BOOTSTRAPPERS_GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE, USER_PREFIX, is_extra_group,
 };
 use serde_json::Value;
 
@@ -94,7 +94,7 @@ fn validate(
         );
     }
     let extra = value("auth-extra-groups");
-    let mut groups = vec![GROUP.to_owned()];
+    let mut groups = vec![BOOTSTRAPPERS_GROUP.to_owned()];
     for group in extra.split(',').map(str::trim).filter(|g| !g.is_empty()) {
         if !is_extra_group(group) {
             return refuse(format!("has an invalid extra group: {group:?}"));
@@ -116,14 +116,14 @@ mod tests {
 
     use super::*;
 
-    fn secret(change: &[(&str, &str)]) -> Value {
+    fn secret(overrides: &[(&str, &str)]) -> Value {
         let mut data = vec![
             ("token-id", "abcdef"),
             ("token-secret", "0123456789abcdef"),
             ("usage-bootstrap-authentication", "true"),
             ("expiration", "2030-01-02T00:00:00Z"),
         ];
-        data.extend(change);
+        data.extend(overrides);
         let data: serde_json::Map<String, Value> = data
             .into_iter()
             .map(|(k, v)| (k.to_owned(), STANDARD.encode(v).into()))
@@ -149,9 +149,12 @@ mod tests {
         )
         .expect("valid");
         assert_eq!(u.name, "system:bootstrap:abcdef");
-        assert_eq!(u.groups, [GROUP, MASTER_JOIN_GROUP, AUTHENTICATED]);
-        let never = secret(&[("expiration", "")]);
-        assert!(authenticate(Some(&never), TOKEN, LATER).is_ok());
+        assert_eq!(
+            u.groups,
+            [BOOTSTRAPPERS_GROUP, MASTER_JOIN_GROUP, AUTHENTICATED]
+        );
+        let without_expiration = secret(&[("expiration", "")]);
+        assert!(authenticate(Some(&without_expiration), TOKEN, LATER).is_ok());
     }
 
     #[test]

@@ -33,7 +33,7 @@ use issuer_keys::IssuerKeys;
 /// How long a verified token is not verified again (upstream's success TTL).
 const VERIFIED_TTL: Duration = Duration::from_secs(10);
 /// The maximum number of cached verified tokens.
-const VERIFIED_MAX: usize = 4096;
+const VERIFIED_TOKENS_MAX: usize = 4096;
 /// How far the clock of an issuer may be ahead.
 const CLOCK_SKEW_SECONDS_MAX: i64 = 300;
 
@@ -44,7 +44,7 @@ pub struct JwtAuthenticator {
     tasks: Tasks,
     /// The issuers, keyed by URL.
     issuers: RwLock<HashMap<String, Arc<ConfiguredIssuer>>>,
-    verified: ExpiringCache<CacheKey, Arc<UserInfo>>,
+    verified_tokens: ExpiringCache<CacheKey, Arc<UserInfo>>,
 }
 
 struct ConfiguredIssuer {
@@ -64,7 +64,7 @@ impl JwtAuthenticator {
             clock,
             tasks: tasks.clone(),
             issuers: RwLock::default(),
-            verified: ExpiringCache::new(VERIFIED_MAX),
+            verified_tokens: ExpiringCache::new(VERIFIED_TOKENS_MAX),
         }
     }
 
@@ -72,9 +72,9 @@ impl JwtAuthenticator {
     pub fn configure(&self, configuration: AuthenticationConfiguration) {
         let old = self.issuers.read().clone();
         let configured = |issuer: Issuer| {
-            let known = old.get(&issuer.source.url);
-            let known = known.filter(|o| o.issuer.source == issuer.source);
-            let keys = known.map_or_else(
+            let existing = old.get(&issuer.source.url);
+            let existing = existing.filter(|o| o.issuer.source == issuer.source);
+            let keys = existing.map_or_else(
                 || IssuerKeys::start(&issuer.source, &self.client, &self.tasks),
                 |o| o.keys.clone(),
             );
@@ -83,14 +83,14 @@ impl JwtAuthenticator {
         };
         let issuers = configuration.issuers.into_iter().map(configured);
         *self.issuers.write() = issuers.collect();
-        self.verified.clear();
+        self.verified_tokens.clear();
     }
 
     /// Waits until the keys of all issuers have been fetched.
     pub async fn wait_for_keys(&self) {
         let issuers: Vec<_> = self.issuers.read().values().cloned().collect();
         for i in issuers {
-            i.keys.wait().await;
+            i.keys.wait_for_first_fetch().await;
         }
     }
 }
@@ -102,7 +102,7 @@ impl TokenAuthenticator for JwtAuthenticator {
             return Ok(None);
         }
         let (key, now) = (cache_key(token), self.clock.now());
-        if let Some(user) = self.verified.get(&key, now) {
+        if let Some(user) = self.verified_tokens.get(&key, now) {
             return Ok(Some((*user).clone()));
         }
         let Some(jwt) = UnverifiedJwt::parse(token) else {
@@ -121,7 +121,7 @@ impl TokenAuthenticator for JwtAuthenticator {
                 let expires = object::int(&jwt.claims, &["exp"]).unwrap_or_default();
                 let expires = Timestamp::from_second(expires).unwrap_or(now);
                 let until = expires.min(now + VERIFIED_TTL);
-                self.verified
+                self.verified_tokens
                     .insert(key, Arc::new(user.clone()), now, until);
                 Ok(Some(user))
             }
@@ -146,8 +146,8 @@ impl ConfiguredIssuer {
         check_times(&jwt.claims, now)?;
         self.issuer.check_audience(&jwt.claims)?;
         self.keys.verify(jwt).await?;
-        let mut user = self.issuer.user(&jwt.claims)?;
-        if !user.is_in(AUTHENTICATED) {
+        let mut user = self.issuer.user_from_claims(&jwt.claims)?;
+        if !user.is_in_group(AUTHENTICATED) {
             user.groups.push(AUTHENTICATED.to_owned());
         }
         Ok(user)

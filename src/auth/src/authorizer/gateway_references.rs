@@ -19,7 +19,8 @@ pub(super) fn references_secret(
     secret: &str,
     objects: &dyn ObjectReader,
 ) -> bool {
-    is_of_ingress(in_namespace, secret, objects) || is_of_gateway(in_namespace, secret, objects)
+    is_referenced_by_ingress(in_namespace, secret, objects)
+        || is_referenced_by_gateway(in_namespace, secret, objects)
 }
 
 /// Whether a BackendTLSPolicy names this ConfigMap.
@@ -28,23 +29,23 @@ pub(super) fn references_config_map(
     config_map: &str,
     objects: &dyn ObjectReader,
 ) -> bool {
-    let mut is_named = false;
-    objects.each_in_namespace(
+    let mut is_referenced = false;
+    objects.for_each_in_namespace(
         GATEWAY_GROUP,
         "backendtlspolicies",
         in_namespace,
         &mut |policy| {
             let mut references = list(policy, &["spec", "validation", "caCertificateRefs"]).iter();
-            is_named |= references
+            is_referenced |= references
                 .any(|r| (text(r, &["kind"]), text(r, &["name"])) == ("ConfigMap", config_map));
         },
     );
-    is_named
+    is_referenced
 }
 
-fn is_of_ingress(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
+fn is_referenced_by_ingress(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
     let (mut classes, mut has_default) = (Vec::new(), false);
-    objects.each(INGRESS_GROUP, "ingressclasses", &mut |class| {
+    objects.for_each(INGRESS_GROUP, "ingressclasses", &mut |class| {
         if text(class, &["spec", "controller"]) == GATEWAY_CONTROLLER_NAME {
             let default = text(
                 class,
@@ -60,8 +61,8 @@ fn is_of_ingress(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -
     let annotation = |ingress: &Value, key: &str| -> String {
         text(ingress, &["metadata", "annotations", key]).to_owned()
     };
-    let mut is_named = false;
-    objects.each_in_namespace_while(INGRESS_GROUP, "ingresses", in_namespace, &mut |ingress| {
+    let mut is_referenced = false;
+    objects.for_each_in_namespace_while(INGRESS_GROUP, "ingresses", in_namespace, &mut |ingress| {
         let tls = list(ingress, &["spec", "tls"]);
         let names_secret = tls.iter().any(|t| text(t, &["secretName"]) == secret)
             || annotation(ingress, AUTH_ANNOTATION) == secret;
@@ -70,16 +71,16 @@ fn is_of_ingress(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -
                 "" => annotation(ingress, INGRESS_CLASS_ANNOTATION),
                 class => class.to_owned(),
             };
-            is_named = classes.contains(&class) || (class.is_empty() && has_default);
+            is_referenced = classes.contains(&class) || (class.is_empty() && has_default);
         }
-        !is_named
+        !is_referenced
     });
-    is_named
+    is_referenced
 }
 
-fn is_of_gateway(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
-    let mut is_named = false;
-    objects.each(GATEWAY_GROUP, "gateways", &mut |gateway| {
+fn is_referenced_by_gateway(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
+    let mut is_referenced = false;
+    objects.for_each(GATEWAY_GROUP, "gateways", &mut |gateway| {
         let gateway_namespace = namespace(gateway);
         let listeners = list(gateway, &["spec", "listeners"]).iter();
         let mut references = listeners.flat_map(|l| list(l, &["tls", "certificateRefs"]));
@@ -88,25 +89,25 @@ fn is_of_gateway(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -
             text(r, &["name"]) == secret
                 && ref_namespace.unwrap_or(gateway_namespace) == in_namespace
         });
-        is_named = is_named
+        is_referenced = is_referenced
             || names_secret
-                && is_served(gateway, objects)
+                && has_kontiki_gateway_class(gateway, objects)
                 && (gateway_namespace == in_namespace
-                    || is_granted(gateway_namespace, in_namespace, secret, objects));
+                    || has_reference_grant(gateway_namespace, in_namespace, secret, objects));
     });
-    is_named
+    is_referenced
 }
 
-fn is_served(gateway: &Value, objects: &dyn ObjectReader) -> bool {
+fn has_kontiki_gateway_class(gateway: &Value, objects: &dyn ObjectReader) -> bool {
     let class = text(gateway, &["spec", "gatewayClassName"]);
     let class = objects.get(GATEWAY_GROUP, "gatewayclasses", "", class);
     class.is_some_and(|c| text(&c, &["spec", "controllerName"]) == GATEWAY_CONTROLLER_NAME)
 }
 
 /// Whether a ReferenceGrant lets Gateways of a namespace name a Secret of another one.
-fn is_granted(from: &str, to: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
+fn has_reference_grant(from: &str, to: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
     let mut is_granted = false;
-    objects.each_in_namespace(GATEWAY_GROUP, "referencegrants", to, &mut |grant| {
+    objects.for_each_in_namespace(GATEWAY_GROUP, "referencegrants", to, &mut |grant| {
         let from_gateways = list(grant, &["spec", "from"]).iter().any(|f| {
             (text(f, &["group"]), text(f, &["kind"])) == (GATEWAY_GROUP, "Gateway")
                 && text(f, &["namespace"]) == from

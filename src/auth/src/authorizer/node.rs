@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use kontiki_api::object::text;
 use kontiki_api::user::UserInfo;
-use kontiki_api::{ObjectReader, fields};
+use kontiki_api::{ObjectReader, field_selector};
 use serde_json::Value;
 
 use super::rbac::{PolicyRule, bootstrap_policy};
@@ -21,12 +21,12 @@ pub const NODE_USER_PREFIX: &str = "system:node:";
 pub const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The rules that apply to all nodes.
-static RULES: LazyLock<Vec<PolicyRule>> = LazyLock::new(bootstrap_policy::node_rules);
+static NODE_RULES: LazyLock<Vec<PolicyRule>> = LazyLock::new(bootstrap_policy::node_rules);
 
 /// Returns the node name if the user is a node; the name may be empty.
 pub fn node_identity(user: &UserInfo) -> Option<&str> {
     let name = user.name.strip_prefix(NODE_USER_PREFIX)?;
-    user.is_in(NODES_GROUP).then_some(name)
+    user.is_in_group(NODES_GROUP).then_some(name)
 }
 
 /// Authorizes a request of a node.
@@ -42,31 +42,39 @@ pub(super) fn authorize(
         return Err(format!("unknown node for user {NODE_USER_PREFIX:?}"));
     }
     match (attributes.group, attributes.resource) {
-        ("", "secrets" | "configmaps") => read_one(node, attributes, objects),
+        ("", "secrets" | "configmaps") => {
+            authorize_read_namespaced_object(node, attributes, objects)
+        }
         ("", "persistentvolumeclaims") if attributes.subresource == "status" => {
             match attributes.verb {
-                "update" | "patch" => related(node, attributes, objects),
+                "update" | "patch" => authorize_related_object(node, attributes, objects),
                 _ => Err("can only get/update/patch this type".into()),
             }
         }
         ("", "persistentvolumeclaims" | "persistentvolumes")
         | ("resource.k8s.io", "resourceclaims")
-        | ("storage.k8s.io", "volumeattachments") => get_one(node, attributes, objects),
+        | ("storage.k8s.io", "volumeattachments") => authorize_get(node, attributes, objects),
         ("", "serviceaccounts") => match (attributes.verb, attributes.subresource) {
-            ("create", "token") | ("get", "") => related(node, attributes, objects),
+            ("create", "token") | ("get", "") => {
+                authorize_related_object(node, attributes, objects)
+            }
             _ => Err("can only create tokens for individual service accounts".into()),
         },
-        ("coordination.k8s.io", "leases") => node_lease(node, attributes),
-        ("storage.k8s.io", "csinodes") => same_name(node, attributes, "CSINode"),
-        ("resource.k8s.io", "resourceslices") => resource_slice(node, attributes, objects),
-        ("", "nodes") => node_object(node, attributes),
-        ("", "pods") => pod(node, attributes, objects),
-        _ if RULES.iter().any(|r| r.allows(attributes)) => Ok(()),
+        ("coordination.k8s.io", "leases") => authorize_lease(node, attributes),
+        ("storage.k8s.io", "csinodes") => {
+            authorize_object_named_after_node(node, attributes, "CSINode")
+        }
+        ("resource.k8s.io", "resourceslices") => {
+            authorize_resource_slice(node, attributes, objects)
+        }
+        ("", "nodes") => authorize_node(node, attributes),
+        ("", "pods") => authorize_pod(node, attributes, objects),
+        _ if NODE_RULES.iter().any(|r| r.allows(attributes)) => Ok(()),
         _ => Err(String::new()),
     }
 }
 
-fn read_one(
+fn authorize_read_namespaced_object(
     node: &str,
     attributes: &Attributes<'_>,
     objects: &dyn ObjectReader,
@@ -80,10 +88,10 @@ fn read_one(
     if attributes.namespace.is_empty() {
         return Err("can only read namespaced object of this type".into());
     }
-    related(node, attributes, objects)
+    authorize_related_object(node, attributes, objects)
 }
 
-fn get_one(
+fn authorize_get(
     node: &str,
     attributes: &Attributes<'_>,
     objects: &dyn ObjectReader,
@@ -94,11 +102,11 @@ fn get_one(
     if !attributes.subresource.is_empty() {
         return Err("cannot get subresource".into());
     }
-    related(node, attributes, objects)
+    authorize_related_object(node, attributes, objects)
 }
 
 /// Allows requests for objects that the node or one of its pods uses.
-fn related(
+fn authorize_related_object(
     node: &str,
     attributes: &Attributes<'_>,
     objects: &dyn ObjectReader,
@@ -204,17 +212,21 @@ fn references_secret(volume: &Value, claim_namespace: &str, namespace: &str, nam
     })
 }
 
-fn node_lease(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
+fn authorize_lease(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
     if attributes.namespace != NODE_LEASE_NAMESPACE {
         return Err(format!(
             "can only access leases in the {NODE_LEASE_NAMESPACE:?} system namespace"
         ));
     }
-    same_name(node, attributes, "node lease")
+    authorize_object_named_after_node(node, attributes, "node lease")
 }
 
 /// Allows requests for the object with the node's name. The name of a new object is not known yet.
-fn same_name(node: &str, attributes: &Attributes<'_>, kind: &str) -> Result<(), String> {
+fn authorize_object_named_after_node(
+    node: &str,
+    attributes: &Attributes<'_>,
+    kind: &str,
+) -> Result<(), String> {
     if !matches!(
         attributes.verb,
         "get" | "create" | "update" | "patch" | "delete"
@@ -234,7 +246,7 @@ fn same_name(node: &str, attributes: &Attributes<'_>, kind: &str) -> Result<(), 
     Ok(())
 }
 
-fn resource_slice(
+fn authorize_resource_slice(
     node: &str,
     attributes: &Attributes<'_>,
     objects: &dyn ObjectReader,
@@ -244,8 +256,12 @@ fn resource_slice(
             Err("cannot authorize ResourceSlice subresources".into())
         }
         "create" => Ok(()),
-        "get" | "update" | "patch" | "delete" => related(node, attributes, objects),
-        "list" | "watch" | "deletecollection" if selects(attributes, "spec.nodeName", node) => {
+        "get" | "update" | "patch" | "delete" => {
+            authorize_related_object(node, attributes, objects)
+        }
+        "list" | "watch" | "deletecollection"
+            if field_selector_requires(attributes, "spec.nodeName", node) =>
+        {
             Ok(())
         }
         _ => Err(
@@ -255,7 +271,7 @@ fn resource_slice(
     }
 }
 
-fn node_object(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
+fn authorize_node(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
     match (attributes.subresource, attributes.verb) {
         ("", "create" | "update" | "patch") | ("status", "update" | "patch") => Ok(()),
         ("", "get" | "list" | "watch") if attributes.name == node => Ok(()),
@@ -270,11 +286,19 @@ fn node_object(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
     }
 }
 
-fn pod(node: &str, attributes: &Attributes<'_>, objects: &dyn ObjectReader) -> Result<(), String> {
+fn authorize_pod(
+    node: &str,
+    attributes: &Attributes<'_>,
+    objects: &dyn ObjectReader,
+) -> Result<(), String> {
     match (attributes.subresource, attributes.verb) {
-        ("", "get") => get_one(node, attributes, objects),
-        ("", "list" | "watch") if selects(attributes, "spec.nodeName", node) => Ok(()),
-        ("", "list" | "watch") if !attributes.name.is_empty() => related(node, attributes, objects),
+        ("", "get") => authorize_get(node, attributes, objects),
+        ("", "list" | "watch") if field_selector_requires(attributes, "spec.nodeName", node) => {
+            Ok(())
+        }
+        ("", "list" | "watch") if !attributes.name.is_empty() => {
+            authorize_related_object(node, attributes, objects)
+        }
         ("", "list" | "watch") => {
             Err("can only list/watch pods with spec.nodeName field selector".into())
         }
@@ -286,9 +310,9 @@ fn pod(node: &str, attributes: &Attributes<'_>, objects: &dyn ObjectReader) -> R
 }
 
 /// Whether the field selector of the request selects this value.
-fn selects(attributes: &Attributes<'_>, field: &str, value: &str) -> bool {
-    let selector = fields::Selector::parse(attributes.field_selector).unwrap_or_default();
-    selector.exact(field) == Some(value)
+fn field_selector_requires(attributes: &Attributes<'_>, field: &str, value: &str) -> bool {
+    let selector = field_selector::Selector::parse(attributes.field_selector).unwrap_or_default();
+    selector.required_value(field) == Some(value)
 }
 
 #[cfg(test)]

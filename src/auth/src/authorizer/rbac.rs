@@ -95,7 +95,7 @@ impl BindingsBySubject {
 impl PolicyIndex {
     /// The user's ClusterRoleBindings, and RoleBindings in this namespace. A binding that names both the user and one of its groups appears
     /// twice.
-    fn bindings_of<'a>(
+    fn bindings_of_user<'a>(
         &'a self,
         user: &'a UserInfo,
         namespace: &'a str,
@@ -184,13 +184,13 @@ impl RbacAuthorizer {
     ) -> Result<Arc<Binding>, MissingRoles> {
         let index = self.0.read();
         let mut missing = MissingRoles::default();
-        for binding in index.bindings_of(user, attributes.namespace) {
+        for binding in index.bindings_of_user(user, attributes.namespace) {
             match index.rules.get(&binding.role) {
                 Some(rules) if rules.iter().any(|r| r.allows(attributes)) => {
                     return Ok(binding.clone());
                 }
                 Some(_) => {}
-                None => drop(missing.0.insert(binding.role.not_found())),
+                None => drop(missing.0.insert(binding.role.not_found_message())),
             }
         }
         Err(missing)
@@ -201,14 +201,14 @@ impl RbacAuthorizer {
         let index = self.0.read();
         let mut seen: Vec<&Arc<Binding>> = Vec::new();
         let (mut rules, mut missing) = (Vec::new(), MissingRoles::default());
-        for binding in index.bindings_of(user, namespace) {
+        for binding in index.bindings_of_user(user, namespace) {
             if seen.iter().any(|b| Arc::ptr_eq(b, binding)) {
                 continue;
             }
             seen.push(binding);
             match index.rules.get(&binding.role) {
                 Some(r) => rules.extend_from_slice(r),
-                None => drop(missing.0.insert(binding.role.not_found())),
+                None => drop(missing.0.insert(binding.role.not_found_message())),
             }
         }
         (rules, missing)
@@ -273,11 +273,13 @@ pub(crate) mod testing {
     /// An authorizer with these objects, as (plural, object).
     pub(crate) fn rbac_with(objects: &[(&str, Value)]) -> Arc<RbacAuthorizer> {
         let rbac = Arc::new(RbacAuthorizer::default());
-        objects.iter().for_each(|(plural, o)| put(&rbac, plural, o));
+        objects
+            .iter()
+            .for_each(|(plural, o)| insert_object(&rbac, plural, o));
         rbac
     }
 
-    pub(crate) fn put(rbac: &RbacAuthorizer, plural: &str, object: &Value) {
+    pub(crate) fn insert_object(rbac: &RbacAuthorizer, plural: &str, object: &Value) {
         let resource = PolicyResource::parse(GROUP, plural).expect("a resource of RBAC");
         rbac.insert(resource, object);
     }

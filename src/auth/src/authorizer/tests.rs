@@ -57,10 +57,10 @@ fn attributes(line: &str) -> Attributes<'_> {
     }
 }
 
-fn check(authorizer: &Authorizer, user: &UserInfo, table: &[(&str, bool)]) {
+fn assert_decisions(authorizer: &Authorizer, user: &UserInfo, table: &[(&str, bool)]) {
     let objects = FakeObjectReader(Vec::new());
     for (line, allowed) in table {
-        let decision = authorizer.decide(user, &attributes(line), &objects);
+        let decision = authorizer.authorize_from_cache(user, &attributes(line), &objects);
         assert_eq!(
             decision.is_allowed(),
             *allowed,
@@ -74,7 +74,7 @@ fn check(authorizer: &Authorizer, user: &UserInfo, table: &[(&str, bool)]) {
 fn default_permissions_of_anonymous_and_authenticated_users() {
     let c = authorizer(&[]);
     let anonymous = user("system:anonymous", &[UNAUTHENTICATED]);
-    check(
+    assert_decisions(
         &c,
         &anonymous,
         &[
@@ -94,7 +94,7 @@ fn default_permissions_of_anonymous_and_authenticated_users() {
             ),
         ],
     );
-    check(
+    assert_decisions(
         &c,
         &user("jane", &[AUTHENTICATED]),
         &[
@@ -117,7 +117,7 @@ fn default_permissions_of_anonymous_and_authenticated_users() {
         ],
     );
     let robot = "system:serviceaccount:a:robot";
-    check(
+    assert_decisions(
         &c,
         &user(
             robot,
@@ -193,7 +193,7 @@ fn permissions_of_the_user_facing_roles() {
     ] {
         for role in ["view", "edit", "admin"] {
             let allowed = roles.split(' ').any(|r| r == role);
-            check(&c, &user("u", &[role]), &[(line, allowed)]);
+            assert_decisions(&c, &user("u", &[role]), &[(line, allowed)]);
         }
     }
 }
@@ -207,25 +207,25 @@ fn roles_do_not_apply_to_kontikis_own_endpoints() {
         user("w", &[BOOTSTRAPPERS, AUTHENTICATED]),
         user("s", &[BOOTSTRAPPERS, MASTER_JOIN_GROUP, AUTHENTICATED]),
     );
-    let (boss, admin) = (user("boss", &[]), user("admin", &[MASTERS]));
-    check(
+    let (cluster_admin, admin) = (user("boss", &[]), user("admin", &[MASTERS]));
+    assert_decisions(
         &c,
-        &boss,
+        &cluster_admin,
         &[("delete nodes /x", true), ("get /metrics", true)],
     );
-    for (user, join, rest) in [
+    for (user, join, may_use_other_endpoints) in [
         (&worker, false, false),
         (&server, true, false),
-        (&boss, false, false),
+        (&cluster_admin, false, false),
         (&admin, false, true),
     ] {
         let table = [
             ("post /kontiki/v1/servers", join),
-            ("get /kontiki/v1/servers", rest),
-            ("get /kontiki/v1/snapshot", rest),
-            ("delete /kontiki/v1/members/a", rest),
+            ("get /kontiki/v1/servers", may_use_other_endpoints),
+            ("get /kontiki/v1/snapshot", may_use_other_endpoints),
+            ("delete /kontiki/v1/members/a", may_use_other_endpoints),
         ];
-        check(&c, user, &table);
+        assert_decisions(&c, user, &table);
     }
     let join = attributes("post /kontiki/v1/servers");
     assert!(
@@ -242,7 +242,7 @@ fn denials_have_upstreams_messages() {
     let c = authorizer(&[("rolebindings", dangling)]);
     let message = |user: &UserInfo, line: &str| {
         let a = attributes(line);
-        match c.decide(user, &a, &FakeObjectReader(Vec::new())) {
+        match c.authorize_from_cache(user, &a, &FakeObjectReader(Vec::new())) {
             Decision::Denied(reason) => forbidden(user, &a, &reason).to_string(),
             Decision::Allowed(_) => panic!("{line} is allowed"),
         }

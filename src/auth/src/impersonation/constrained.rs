@@ -33,7 +33,9 @@ pub(super) fn check(
                 verb: &verb,
                 ..permission
             };
-            if let Decision::Denied(reason) = authorizer.decide(user, &permission, objects) {
+            if let Decision::Denied(reason) =
+                authorizer.authorize_from_cache(user, &permission, objects)
+            {
                 return Err(forbidden(user, &permission, &reason));
             }
         }
@@ -61,7 +63,7 @@ fn modes(user: &UserInfo, impersonated: &UserInfo) -> &'static [&'static str] {
     let is_account = serviceaccount::split_username(&impersonated.name).is_some();
     let node = impersonated.name.strip_prefix(NODE_USER_PREFIX);
     match (node, is_account) {
-        (None, false) if impersonated.is_in(MASTERS) => &[],
+        (None, false) if impersonated.is_in_group(MASTERS) => &[],
         (None, false) => &["user-info"],
         _ if !has_name_only => &[],
         (None, true) => &["serviceaccount"],

@@ -3,7 +3,7 @@
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, list, text};
 use kontiki_api::user::UserInfo;
-use kontiki_api::{ApiError, Resource, fields};
+use kontiki_api::{ApiError, Resource, field_selector};
 use serde_json::{Value, json};
 
 use super::AUTHORIZATION;
@@ -106,7 +106,7 @@ pub(super) async fn status(
     };
     match authorizer.authorize(user, &attributes, objects).await {
         Decision::Allowed(Some(binding)) => {
-            json!({"allowed": true, "reason": binding.reason(user)})
+            json!({"allowed": true, "reason": binding.allow_reason(user)})
         }
         Decision::Allowed(None) => json!({"allowed": true}),
         Decision::Denied(reason) if reason.is_empty() => json!({"allowed": false}),
@@ -122,7 +122,7 @@ fn field_selector(review: &Value) -> String {
         return raw.to_owned();
     }
     let term = |r: &Value| match (text(r, &["operator"]), list(r, &["values"])) {
-        (operator @ ("In" | "NotIn"), [value]) => Some(fields::Term {
+        (operator @ ("In" | "NotIn"), [value]) => Some(field_selector::Term {
             field: text(r, &["key"]).to_owned(),
             value: value.as_str().unwrap_or_default().to_owned(),
             negated: operator == "NotIn",
@@ -131,5 +131,5 @@ fn field_selector(review: &Value) -> String {
     };
     let requirements = list(review, &[&path[..], &["requirements"]].concat()).iter();
     let terms = requirements.filter_map(term).collect();
-    fields::Selector { terms }.to_string()
+    field_selector::Selector { terms }.to_string()
 }

@@ -23,7 +23,7 @@ pub(super) async fn status(
     let audiences: Vec<&str> = audiences.filter_map(Value::as_str).collect();
     let error = match tokens.review(token, &audiences) {
         Ok((mut user, audiences)) => {
-            if !user.is_in(AUTHENTICATED) {
+            if !user.is_in_group(AUTHENTICATED) {
                 user.groups.push(AUTHENTICATED.into());
             }
             return Ok(

@@ -14,7 +14,7 @@ use super::verified_tokens::Dependency;
 /// The claim with the service account and the bound objects.
 pub(super) const PRIVATE_CLAIMS: &str = "kubernetes.io";
 /// How long a token stays valid after the deletion of an object that finalizers still keep.
-const DELETED_SECONDS_MAX: i64 = 60;
+const DELETION_GRACE_SECONDS: i64 = 60;
 /// How far clocks of masters may differ.
 const CLOCK_SKEW_SECONDS_MAX: i64 = 60;
 
@@ -75,7 +75,7 @@ pub(super) fn user(claims: &Value, objects: &dyn ObjectReader, now: Timestamp) -
     let private = claims.get(PRIVATE_CLAIMS)?;
     let claim = |kind, key| object::text(private, &[kind, key]);
     let namespace = object::text(private, &["namespace"]);
-    let deleted_before = Timestamp::from_second(now.as_second() - DELETED_SECONDS_MAX).ok()?;
+    let deleted_before = Timestamp::from_second(now.as_second() - DELETION_GRACE_SECONDS).ok()?;
     let exists = |plural, namespace, name, uid| {
         find_undeleted(objects, plural, namespace, name, deleted_before)
             .is_some_and(|o| object::uid(&o) == uid)

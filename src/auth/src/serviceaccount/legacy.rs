@@ -16,10 +16,10 @@ use super::claims::find_undeleted;
 use super::verified_tokens::Dependency;
 
 const ISSUER: &str = "kubernetes/serviceaccount";
-const NAMESPACE: &str = "kubernetes.io/serviceaccount/namespace";
-const SECRET: &str = "kubernetes.io/serviceaccount/secret.name";
-const ACCOUNT: &str = "kubernetes.io/serviceaccount/service-account.name";
-const ACCOUNT_UID: &str = "kubernetes.io/serviceaccount/service-account.uid";
+const NAMESPACE_CLAIM: &str = "kubernetes.io/serviceaccount/namespace";
+const SECRET_NAME_CLAIM: &str = "kubernetes.io/serviceaccount/secret.name";
+const ACCOUNT_NAME_CLAIM: &str = "kubernetes.io/serviceaccount/service-account.name";
+const ACCOUNT_UID_CLAIM: &str = "kubernetes.io/serviceaccount/service-account.uid";
 
 /// Patches Secrets in the name of the API server.
 #[async_trait]
@@ -49,7 +49,7 @@ impl ServiceAccountTokens {
     ) -> Result<String, ApiError> {
         self.sign(&json!({
             "iss": ISSUER, "sub": super::username(namespace, account),
-            NAMESPACE: namespace, SECRET: secret, ACCOUNT: account, ACCOUNT_UID: account_uid,
+            NAMESPACE_CLAIM: namespace, SECRET_NAME_CLAIM: secret, ACCOUNT_NAME_CLAIM: account, ACCOUNT_UID_CLAIM: account_uid,
         }))
     }
 }
@@ -63,27 +63,30 @@ pub(super) fn is_legacy(claims: &Value) -> bool {
 pub(super) fn dependencies(claims: &Value) -> Vec<Dependency> {
     let dependency = |(plural, key): (&'static str, &str)| Dependency {
         plural,
-        namespace: object::text(claims, &[NAMESPACE]).to_owned(),
+        namespace: object::text(claims, &[NAMESPACE_CLAIM]).to_owned(),
         name: object::text(claims, &[key]).to_owned(),
     };
-    [("secrets", SECRET), ("serviceaccounts", ACCOUNT)]
-        .map(dependency)
-        .into()
+    [
+        ("secrets", SECRET_NAME_CLAIM),
+        ("serviceaccounts", ACCOUNT_NAME_CLAIM),
+    ]
+    .map(dependency)
+    .into()
 }
 
 /// The service account of the token, if it exists and the Secret has the token.
 pub(super) fn user(token: &str, claims: &Value, objects: &dyn ObjectReader) -> Option<UserInfo> {
     let claim = |key: &str| object::text(claims, &[key]);
-    let namespace = claim(NAMESPACE);
+    let namespace = claim(NAMESPACE_CLAIM);
     let find = |plural, name| find_undeleted(objects, plural, namespace, name, Timestamp::MAX);
-    let secret = find("secrets", claim(SECRET))?;
+    let secret = find("secrets", claim(SECRET_NAME_CLAIM))?;
     let is_valid = has_token(&secret, token)
         && object::text(
             &secret,
             &["metadata", "labels", LEGACY_TOKEN_INVALID_SINCE_LABEL],
         )
         .is_empty();
-    let (name, uid) = (claim(ACCOUNT), claim(ACCOUNT_UID));
+    let (name, uid) = (claim(ACCOUNT_NAME_CLAIM), claim(ACCOUNT_UID_CLAIM));
     if !is_valid || object::uid(&find("serviceaccounts", name)?) != uid {
         return None;
     }
@@ -93,7 +96,12 @@ pub(super) fn user(token: &str, claims: &Value, objects: &dyn ObjectReader) -> O
 /// Whether the Secret has the token, and a label that makes it invalid.
 pub(super) fn is_invalidated(token: &str, claims: &Value, objects: &dyn ObjectReader) -> bool {
     let claim = |key: &str| object::text(claims, &[key]);
-    let secret = objects.get("", "secrets", claim(NAMESPACE), claim(SECRET));
+    let secret = objects.get(
+        "",
+        "secrets",
+        claim(NAMESPACE_CLAIM),
+        claim(SECRET_NAME_CLAIM),
+    );
     secret.is_some_and(|s| {
         has_token(&s, token)
             && !object::text(
@@ -116,8 +124,8 @@ pub(super) async fn record_use(
     secrets: &dyn SecretPatcher,
     now: Timestamp,
 ) {
-    let namespace = object::text(claims, &[NAMESPACE]);
-    let name = object::text(claims, &[SECRET]);
+    let namespace = object::text(claims, &[NAMESPACE_CLAIM]);
+    let name = object::text(claims, &[SECRET_NAME_CLAIM]);
     let today = now.strftime("%Y-%m-%d").to_string();
     let secret = objects
         .get("", "secrets", namespace, name)

@@ -1,217 +1,141 @@
-//! The cluster's ring of keys that sign and verify service account tokens, and their rotation. No I/O.
-//!
-//! A new key verifies tokens at once, and starts signing after a delay, when all masters have it. An old key verifies tokens until the last
-//! one that it signed has expired. Legacy tokens in Secrets do not expire, so old keys keep verifying them; they are valid only while their
-//! Secret contains them, so a stolen key alone cannot forge one.
+//! [`SigningKey`]: a private key that signs JWTs with ES256 or RS256 (RFC 7518).
 
-use std::time::Duration;
-
-use jiff::Timestamp;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use kontiki_api::ApiError;
 use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
-use serde_json::Value;
+use ring::signature::{
+    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair,
+    RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_SHA256, RsaKeyPair, RsaPublicKeyComponents,
+    UnparsedPublicKey, VerificationAlgorithm,
+};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
-use super::key_pair::{SignatureAlgorithm, SigningKey};
-use super::{TOKEN_LIFE_MAX, legacy};
-use crate::jws::UnverifiedJwt;
-
-/// How long after its creation a key begins to sign.
-pub const SIGNING_DELAY: Duration = Duration::from_secs(60);
-
-/// A rotated key, which supersedes earlier ones.
-#[derive(Clone, PartialEq, Eq)]
-pub struct RotatedKey {
-    /// The key (PKCS #8; ECDSA P-256 or RSA).
-    pub pkcs8: Vec<u8>,
-    /// When it was created.
-    pub created: Timestamp,
+/// How a key signs. The type of the key decides it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SignatureAlgorithm {
+    /// ECDSA with P-256 and SHA-256.
+    Es256,
+    /// RSASSA-PKCS1-v1_5 with SHA-256.
+    Rs256,
 }
 
-impl RotatedKey {
-    /// Generates an ECDSA P-256 key.
-    ///
-    /// # Errors
-    /// The system has no random numbers.
-    pub fn generate(created: Timestamp) -> Result<RotatedKey, ApiError> {
+impl SignatureAlgorithm {
+    /// The `alg` of tokens.
+    pub fn name(self) -> &'static str {
+        match self {
+            SignatureAlgorithm::Es256 => "ES256",
+            SignatureAlgorithm::Rs256 => "RS256",
+        }
+    }
+}
+
+enum PrivateKey {
+    Ecdsa(Box<EcdsaKeyPair>),
+    Rsa(Box<RsaKeyPair>),
+}
+
+impl PrivateKey {
+    fn public_key(&self) -> &[u8] {
+        match self {
+            PrivateKey::Ecdsa(key) => key.public_key().as_ref(),
+            PrivateKey::Rsa(key) => key.public_key().as_ref(),
+        }
+    }
+}
+
+/// A key that signs and verifies tokens.
+pub(super) struct SigningKey {
+    key: PrivateKey,
+    id: String,
+    random: SystemRandom,
+}
+
+impl SigningKey {
+    /// Reads a key in PEM; see [`SigningKey::from_pkcs8`].
+    pub(super) fn from_pem(pem: &str) -> Result<SigningKey, kontiki_pki::Error> {
+        SigningKey::from_pkcs8(kontiki_pki::tls::private_key(pem)?.secret_der())
+    }
+
+    /// Reads a key in PKCS #8: ECDSA P-256, or RSA with 2048, 3072 or 4096 bits.
+    pub(super) fn from_pkcs8(der: &[u8]) -> Result<SigningKey, kontiki_pki::Error> {
         let random = SystemRandom::new();
-        let key = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random);
-        let key =
-            key.map_err(|_| ApiError::internal("the system's random number generator failed"))?;
-        let pkcs8 = key.as_ref().to_vec();
-        Ok(RotatedKey { pkcs8, created })
+        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der, &random)
+            .map(|key| PrivateKey::Ecdsa(Box::new(key)))
+            .or_else(|_| RsaKeyPair::from_pkcs8(der).map(|key| PrivateKey::Rsa(Box::new(key))))
+            .map_err(|_| kontiki_pki::Error::Parse {
+                what: "service account key",
+                why: "it is neither an ECDSA P-256 key nor an RSA key of 2048, 3072 or 4096 bits in PKCS #8 \
+                      (`openssl pkey` converts other formats)"
+                    .into(),
+            })?;
+        let id = BASE64.encode(Sha256::digest(key.public_key()));
+        Ok(SigningKey { key, id, random })
     }
 
-    /// Reads a key that the operator has generated (PKCS #8 in PEM).
-    ///
-    /// # Errors
-    /// The text has no private key.
-    pub fn from_pem(pem: &str, created: Timestamp) -> Result<RotatedKey, kontiki_pki::Error> {
-        let pkcs8 = kontiki_pki::tls::private_key(pem)?.secret_der().to_vec();
-        Ok(RotatedKey { pkcs8, created })
-    }
-}
-
-/// The keys of the cluster, oldest first. There is at least one.
-pub(super) struct KeyRing(Vec<RingKey>);
-
-struct RingKey {
-    key: SigningKey,
-    signs_from: Timestamp,
-}
-
-/// A key of the cluster and its times.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyStatus {
     /// The `kid` of its tokens.
-    pub id: String,
-    /// How it signs.
-    pub algorithm: SignatureAlgorithm,
-    /// When it began to sign, or will begin; `None` for the first key of the cluster.
-    pub signs_from: Option<Timestamp>,
-    /// Whether it signs new tokens.
-    pub signs: bool,
-    /// When its tokens become invalid, if a newer key has replaced it.
-    pub valid_until: Option<Timestamp>,
-}
-
-impl KeyRing {
-    /// The first key of the cluster.
-    pub(super) fn new(first: SigningKey) -> KeyRing {
-        KeyRing(vec![RingKey {
-            key: first,
-            signs_from: Timestamp::MIN,
-        }])
+    pub(super) fn id(&self) -> &str {
+        &self.id
     }
 
-    /// Adds a key that was created at this time, after all others.
-    pub(super) fn add(&mut self, key: SigningKey, created: Timestamp) {
-        let signs_from = created.saturating_add(SIGNING_DELAY).unwrap_or(created);
-        self.0.push(RingKey { key, signs_from });
+    pub(super) fn algorithm(&self) -> SignatureAlgorithm {
+        match self.key {
+            PrivateKey::Ecdsa(_) => SignatureAlgorithm::Es256,
+            PrivateKey::Rsa(_) => SignatureAlgorithm::Rs256,
+        }
     }
 
-    /// Whether the key is one of the cluster's, valid or not.
-    pub(super) fn contains(&self, key: &SigningKey) -> bool {
-        self.0.iter().any(|k| k.key.id() == key.id())
-    }
-
-    /// Whether one of the keys, valid or not, signs with this algorithm.
-    pub(super) fn uses(&self, algorithm: SignatureAlgorithm) -> bool {
-        self.0.iter().any(|k| k.key.algorithm() == algorithm)
-    }
-
-    /// When the tokens of the key at this index become invalid.
-    fn valid_until(&self, index: usize) -> Option<Timestamp> {
-        let next = self.0.get(index + 1)?;
-        let until = next.signs_from.saturating_add(TOKEN_LIFE_MAX);
-        Some(until.unwrap_or(Timestamp::MAX))
-    }
-
-    /// The keys whose tokens are valid.
-    fn valid(&self, now: Timestamp) -> impl Iterator<Item = &RingKey> {
-        let keys = self.0.iter().enumerate();
-        let is_valid = move |i: usize| self.valid_until(i).is_none_or(|t| t > now);
-        keys.filter(move |(i, _)| is_valid(*i)).map(|(_, k)| k)
-    }
-
-    /// The key that signs: the newest that all masters have.
-    fn signing(&self, now: Timestamp) -> &RingKey {
-        let mut newest_first = self.0.iter().rev();
-        newest_first
-            .find(|k| k.signs_from <= now)
-            .unwrap_or(&self.0[0])
-    }
-
-    /// The public keys as JSON Web Keys.
-    pub(super) fn jwks(&self, now: Timestamp) -> Vec<Value> {
-        self.valid(now).map(|k| k.key.jwk()).collect()
+    /// The public key as a JSON Web Key.
+    pub(super) fn jwk(&self) -> Value {
+        let (id, algorithm) = (&self.id, self.algorithm().name());
+        match &self.key {
+            PrivateKey::Ecdsa(key) => {
+                // An uncompressed point: a marker byte, then x and y with 32 bytes each.
+                let (x, y) = key.public_key().as_ref()[1..].split_at(32);
+                json!({"use": "sig", "kty": "EC", "kid": id, "crv": "P-256", "alg": algorithm, "x": BASE64.encode(x), "y": BASE64.encode(y)})
+            }
+            PrivateKey::Rsa(key) => {
+                let public = RsaPublicKeyComponents::<Vec<u8>>::from(key.public());
+                json!({"use": "sig", "kty": "RSA", "kid": id, "alg": algorithm, "n": BASE64.encode(public.n), "e": BASE64.encode(public.e)})
+            }
+        }
     }
 
     /// The signed JWT with these claims.
-    pub(super) fn sign(&self, claims: &Value, now: Timestamp) -> Result<String, ApiError> {
-        self.signing(now).key.sign(claims)
-    }
-
-    /// Returns the claims of a JWT that one of the keys has signed, if `accepts_claims` returns true for them.
-    pub(super) fn verify(
-        &self,
-        token: &str,
-        now: Timestamp,
-        accepts_claims: impl FnOnce(&Value) -> bool,
-    ) -> Option<Value> {
-        let jwt = UnverifiedJwt::parse(token)?;
-        // Claims are compared first, because that costs less than a signature.
-        if !accepts_claims(&jwt.claims) {
-            return None;
-        }
-        let (id, signature) = (jwt.header("kid"), jwt.signature()?);
-        let algorithm = jwt.header("alg");
-        let has_signed = |k: &RingKey| {
-            (id.is_empty() || id == k.key.id())
-                && k.key.has_signed(algorithm, jwt.message, &signature)
-        };
-        let is_verified = if legacy::is_legacy(&jwt.claims) {
-            self.0.iter().any(has_signed)
-        } else {
-            self.valid(now).any(has_signed)
-        };
-        is_verified.then_some(jwt.claims)
-    }
-
-    /// The keys, oldest first.
-    pub(super) fn status(&self, now: Timestamp) -> Vec<KeyStatus> {
-        let signing = self.signing(now).key.id();
-        let keys = self.0.iter().enumerate();
-        let status = keys.map(|(i, k)| KeyStatus {
-            id: k.key.id().to_owned(),
-            algorithm: k.key.algorithm(),
-            signs_from: (k.signs_from > Timestamp::MIN).then_some(k.signs_from),
-            signs: k.key.id() == signing,
-            valid_until: self.valid_until(i),
-        });
-        status
-            .filter(|k| k.valid_until.is_none_or(|t| t > now))
-            .collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn key() -> SigningKey {
-        let keys = kontiki_pki::ClusterKeys::create().expect("keys");
-        SigningKey::from_pem(&keys.service_account_key_pem).expect("usable")
-    }
-
-    #[test]
-    fn a_new_key_signs_when_all_masters_have_it_and_an_old_one_verifies_for_a_year() {
-        let start: Timestamp = "2030-01-01T00:00:00Z".parse().expect("a time");
-        let after = |seconds: u64| start + Duration::from_secs(seconds);
-        let mut ring = KeyRing::new(key());
-        let claims = json!({"sub": "a"});
-        let old = ring.sign(&claims, start).expect("signed");
-        ring.add(key(), start);
-        let is_valid = |token: &str, now| ring.verify(token, now, |_| true).is_some();
-        let id = |token: &str| token.split('.').next().map(str::to_owned);
-
-        assert_eq!(
-            id(&ring.sign(&claims, after(59)).expect("signed")),
-            id(&old)
+    pub(super) fn sign(&self, claims: &Value) -> Result<String, ApiError> {
+        let header = json!({"alg": self.algorithm().name(), "kid": self.id});
+        let message = format!(
+            "{}.{}",
+            BASE64.encode(header.to_string()),
+            BASE64.encode(claims.to_string())
         );
-        assert_eq!(ring.jwks(start).len(), 2, "both are published at once");
-        let new = ring.sign(&claims, after(60)).expect("signed");
-        assert_ne!(id(&new), id(&old));
-        let year = 365 * 24 * 3600;
-        assert!(is_valid(&old, after(year + 59)) && is_valid(&new, after(year + 59)));
-        assert!(!is_valid(&old, after(year + 60)) && is_valid(&new, after(year + 60)));
-        assert_eq!(ring.jwks(after(year + 60)).len(), 1);
-        assert_eq!(ring.status(after(61)).len(), 2);
-        assert!(ring.verify(&new, after(60), |_| false).is_none());
-        let in_secret = json!({"iss": "kubernetes/serviceaccount"});
-        let in_secret = ring.sign(&in_secret, start).expect("signed");
-        assert!(is_valid(&in_secret, after(9 * year)), "it does not expire");
+        let (random, bytes) = (&self.random, message.as_bytes());
+        let signature = match &self.key {
+            PrivateKey::Ecdsa(key) => key.sign(random, bytes).map(|s| BASE64.encode(s)),
+            PrivateKey::Rsa(key) => {
+                let mut signature = vec![0; key.public().modulus_len()];
+                let signed = key.sign(&RSA_PKCS1_SHA256, random, bytes, &mut signature);
+                signed.map(|()| BASE64.encode(signature))
+            }
+        };
+        let signature = signature.map_err(|_| ApiError::internal("signing a token failed"))?;
+        Ok(format!("{message}.{signature}"))
+    }
+
+    /// Whether this key has made the signature, with the algorithm that the token names.
+    pub(super) fn verifies_signature(
+        &self,
+        algorithm: &str,
+        message: &str,
+        signature: &[u8],
+    ) -> bool {
+        let verification: &dyn VerificationAlgorithm = match self.key {
+            PrivateKey::Ecdsa(_) => &ECDSA_P256_SHA256_FIXED,
+            PrivateKey::Rsa(_) => &RSA_PKCS1_2048_8192_SHA256,
+        };
+        let public_key = UnparsedPublicKey::new(verification, self.key.public_key());
+        algorithm == self.algorithm().name()
+            && public_key.verify(message.as_bytes(), signature).is_ok()
     }
 }

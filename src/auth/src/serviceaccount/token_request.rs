@@ -6,7 +6,7 @@ use kontiki_api::{ApiError, ObjectReader, Reason, catalogue, field, object};
 use serde_json::{Value, json};
 
 use super::claims::PRIVATE_CLAIMS;
-use super::{ServiceAccountTokens, TOKEN_LIFE_MAX};
+use super::{ServiceAccountTokens, TOKEN_LIFETIME_MAX};
 
 const EXPIRATION_SECONDS_MIN: i64 = 600;
 const EXPIRATION_SECONDS_DEFAULT: i64 = 3600;
@@ -16,7 +16,7 @@ const EXPIRATION_SECONDS_MAX: i64 = 1 << 32;
     clippy::cast_possible_wrap,
     reason = "the seconds of a year fit in an i64"
 )]
-const LIFE_SECONDS_MAX: i64 = TOKEN_LIFE_MAX.as_secs() as i64;
+const LIFETIME_SECONDS_MAX: i64 = TOKEN_LIFETIME_MAX.as_secs() as i64;
 
 /// The lifetime that the default token volume of pods requests. The request is recognized by this value.
 pub const POD_TOKEN_SECONDS: i64 = 3607;
@@ -56,7 +56,7 @@ impl ServiceAccountTokens {
         let (namespace, name) = (object::namespace(account), object::name(account));
         check_uid(account, request)?;
         let requested_seconds = expiration_seconds(request)?;
-        let expiration_seconds = requested_seconds.min(LIFE_SECONDS_MAX);
+        let expiration_seconds = requested_seconds.min(LIFETIME_SECONDS_MAX);
         let mut audiences: Vec<Value> = object::list(request, &["spec", "audiences"]).to_vec();
         if audiences.is_empty() {
             audiences.push(self.issuer.url.as_str().into());
@@ -83,7 +83,7 @@ impl ServiceAccountTokens {
             && audiences.iter().all(is_api_audience)
         {
             private["warnafter"] = expires_at.into();
-            valid_until = issued_at + LIFE_SECONDS_MAX;
+            valid_until = issued_at + LIFETIME_SECONDS_MAX;
         }
         let claims = json!({
             "aud": audiences, "exp": valid_until, "iat": issued_at, "iss": self.issuer.url, "jti": uuid::Uuid::new_v4().to_string(),

@@ -1,9 +1,9 @@
 //! Estimates the worst-case cost and result size of each CEL function call, as cel-go and
 //! Kubernetes do.
 
-use super::{EntrySizes, Estimate};
-use crate::ast::{Call, Expr, Kind, Literal};
-use crate::cost::{AUTHORIZATION, LIST_BASE, PATTERN_FACTOR, STRING_FACTOR};
+use super::{CostEstimator, EntrySizes};
+use crate::ast::{Call, Expr, ExprKind, Literal};
+use crate::cost::{AUTHORIZATION_COST, LIST_BASE_COST, PATTERN_FACTOR, STRING_FACTOR};
 use crate::range::Range;
 use crate::types::Type;
 
@@ -11,22 +11,22 @@ use crate::types::Type;
 const FORMAT_PATTERN_LENGTH: f64 = 128.0;
 
 /// A cost, and the size of the result if it is known.
-type Estimated = (Range, Option<Range>);
+type CostAndSize = (Range, Option<Range>);
 
 const ONE: Range = Range::fixed(1);
 
-impl<'a> Estimate<'a> {
+impl<'a> CostEstimator<'a> {
     /// The cost of a call to one overload, including the cost of its arguments.
-    pub(super) fn function(
+    pub(super) fn overload_cost(
         &mut self,
         expr: &Expr,
         call: &'a Call,
         overload: &str,
         costs: &[Range],
-    ) -> Estimated {
+    ) -> CostAndSize {
         let args_cost = costs.iter().fold(Range::fixed(0), |sum, c| sum.add(*c));
         let specific = (self.list_function(call))
-            .or_else(|| self.library_function(call, overload))
+            .or_else(|| self.kubernetes_function(call, overload))
             .or_else(|| self.standard_function(expr, call, overload));
         match (overload, costs) {
             ("logical_or" | "logical_and", [a, b]) => {
@@ -38,7 +38,7 @@ impl<'a> Estimate<'a> {
                     self.size_or_unknown(&call.args[1]),
                     self.size_or_unknown(&call.args[2]),
                 );
-                self.join_contents(expr, &call.args[1], &call.args[2]);
+                self.merge_entry_sizes(expr, &call.args[1], &call.args[2]);
                 (condition.add(yes.union(*no)), Some(yes_size.union(no_size)))
             }
             _ => match specific {
@@ -48,21 +48,21 @@ impl<'a> Estimate<'a> {
         }
     }
 
-    fn join_contents(&mut self, expr: &Expr, a: &Expr, b: &Expr) {
-        if let (Some(a), Some(b)) = (self.contents(a), self.contents(b)) {
+    fn merge_entry_sizes(&mut self, expr: &Expr, a: &Expr, b: &Expr) {
+        if let (Some(a), Some(b)) = (self.entry_sizes(a), self.entry_sizes(b)) {
             let both = EntrySizes {
                 is_list: a.is_list,
                 key: a.key.union(b.key),
                 value: a.value.union(b.value),
             };
-            self.contents.insert(expr.id, both);
+            self.entry_sizes.insert(expr.id, both);
         }
     }
 
     /// Estimates the functions of cel-go's list and set extensions.
-    fn list_function(&mut self, call: &'a Call) -> Option<Estimated> {
+    fn list_function(&mut self, call: &'a Call) -> Option<CostAndSize> {
         let literal = |index: usize| match &call.args.get(index)?.kind {
-            Kind::Literal(Literal::Int(n)) => Some(u64::try_from(*n).unwrap_or(0)),
+            ExprKind::Literal(Literal::Int(n)) => Some(u64::try_from(*n).unwrap_or(0)),
             _ => None,
         };
         let (size, factor) = match (call.function.as_str(), &call.target, &call.args[..]) {
@@ -90,18 +90,25 @@ impl<'a> Estimate<'a> {
                 };
                 (self.size_or_unknown(target), depth as f64)
             }
-            ("distinct" | "sort", Some(list), []) => self.compared_items(list, call),
-            ("@sortByAssociatedKeys", Some(_), [keys]) => self.compared_items(keys, call),
+            ("distinct" | "sort", Some(list), []) => {
+                self.pair_count_and_comparison_cost(list, call)
+            }
+            ("@sortByAssociatedKeys", Some(_), [keys]) => {
+                self.pair_count_and_comparison_cost(keys, call)
+            }
             _ => return None,
         };
-        let cost = size.scale(factor).add(ONE).add(Range::fixed(LIST_BASE));
+        let cost = size
+            .scale(factor)
+            .add(ONE)
+            .add(Range::fixed(LIST_BASE_COST));
         Some((cost, Some(size)))
     }
 
     /// The number of pairs of items, and the cost of comparing one.
-    fn compared_items(&mut self, list: &Expr, call: &Call) -> (Range, f64) {
+    fn pair_count_and_comparison_cost(&mut self, list: &Expr, call: &Call) -> (Range, f64) {
         let size = self.size_or_unknown(list);
-        let is_text = match self.kind(list) {
+        let is_text = match self.type_of(list) {
             Type::List(item) => matches!(**item, Type::String | Type::Bytes),
             _ => false,
         };
@@ -114,7 +121,7 @@ impl<'a> Estimate<'a> {
     }
 
     /// Estimates the functions for which Kubernetes defines its own costs.
-    fn library_function(&mut self, call: &'a Call, overload: &str) -> Option<Estimated> {
+    fn kubernetes_function(&mut self, call: &'a Call, overload: &str) -> Option<CostAndSize> {
         let args = &call.args[..];
         let first_size = |estimate: &mut Self| args.first().map(|a| estimate.size_or_unknown(a));
         let unit_cost = Some((ONE, None));
@@ -127,7 +134,7 @@ impl<'a> Estimate<'a> {
                     first_size(self).map(|size| (size.scale(2.0 * STRING_FACTOR), None))
                 }
                 "format.named" => unit_cost,
-                "_==_" => match (self.kind(&args[0]), self.kind(&args[1])) {
+                "_==_" => match (self.type_of(&args[0]), self.type_of(&args[1])) {
                     (Type::Opaque(a), Type::Opaque(b)) if a == b => unit_cost,
                     _ => None,
                 },
@@ -137,9 +144,9 @@ impl<'a> Estimate<'a> {
         let size = self.size_or_unknown(target);
         Some(match call.function.as_str() {
             "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => {
-                (self.traversal(target, size), None)
+                (self.traversal_cost(target, size), None)
             }
-            "check" => (Range::fixed(AUTHORIZATION), None),
+            "check" => (Range::fixed(AUTHORIZATION_COST), None),
             "lowerAscii" | "upperAscii" | "substring" | "trim" => {
                 (size.scale(STRING_FACTOR), Some(size))
             }
@@ -149,11 +156,11 @@ impl<'a> Estimate<'a> {
                     self.size_or_unknown(&args[1]),
                 );
                 let cost = size.scale(2.0 * STRING_FACTOR);
-                (cost, Some(replaced(size, old, new)))
+                (cost, Some(size_after_replace(size, old, new)))
             }
             "split" => {
                 let max = match args.get(1).map(|a| &a.kind) {
-                    Some(Kind::Literal(Literal::Int(n))) => *n as u64,
+                    Some(ExprKind::Literal(Literal::Int(n))) => *n as u64,
                     _ => size.max,
                 };
                 let cost = size.scale(2.0 * STRING_FACTOR);
@@ -196,8 +203,8 @@ impl<'a> Estimate<'a> {
     }
 
     /// The cost of reading a list or a text once.
-    fn traversal(&mut self, target: &Expr, size: Range) -> Range {
-        match self.kind(target) {
+    fn traversal_cost(&mut self, target: &Expr, size: Range) -> Range {
+        match self.type_of(target) {
             Type::List(item) => {
                 let mut item_cost = ONE;
                 if matches!(**item, Type::String | Type::Bytes) {
@@ -214,7 +221,7 @@ impl<'a> Estimate<'a> {
         expr: &Expr,
         call: &'a Call,
         overload: &str,
-    ) -> Option<Estimated> {
+    ) -> Option<CostAndSize> {
         let args = &call.args[..];
         Some(match (overload, &call.target, args) {
             ("string_format", Some(target), _) => {
@@ -254,7 +261,7 @@ impl<'a> Estimate<'a> {
             }
             ("add_string" | "add_bytes" | "add_list", _, [a, b]) => {
                 let size = self.size_or_unknown(a).add(self.size_or_unknown(b));
-                self.join_contents(expr, a, b);
+                self.merge_entry_sizes(expr, a, b);
                 let cost = if overload == "add_list" {
                     ONE
                 } else {
@@ -281,7 +288,7 @@ fn is_comparison(overload: &str) -> bool {
 }
 
 /// The size of a text after a replacement.
-fn replaced(text: Range, old: Range, new: Range) -> Range {
+fn size_after_replace(text: Range, old: Range, new: Range) -> Range {
     // The result is longest if the replaced substring is shortest, and vice versa.
     let count = |size: u64, part: u64| (size as f64 / part as f64).ceil() as u64;
     let (count_max, kept_max) = if old.min == 0 {

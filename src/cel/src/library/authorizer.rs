@@ -17,26 +17,26 @@ pub(super) fn call<'a>(
     };
     let texts: Option<Vec<&str>> = rest.iter().map(Value::as_str).collect();
     let text: usize = args.iter().map(Value::text_bytes).sum();
-    if let Err(error) = budget.build(text) {
+    if let Err(error) = budget.charge_allocation(text) {
         return Some(Err(error));
     }
     let mut next = Authorization::clone(target);
     let check = &mut next.check;
-    match (target.kind, function, &texts?[..]) {
+    match (target.type_name, function, &texts?[..]) {
         (AUTHORIZER, "serviceAccount", [namespace, name]) => {
             check.service_account = Some(((*namespace).to_owned(), (*name).to_owned()));
         }
         (AUTHORIZER, "path", [path]) => {
             check.path = (*path).to_owned();
-            next.kind = PATH_CHECK;
+            next.type_name = PATH_CHECK;
         }
         (AUTHORIZER, "group", [group]) => {
             check.group = (*group).to_owned();
-            next.kind = GROUP_CHECK;
+            next.type_name = GROUP_CHECK;
         }
         (GROUP_CHECK, "resource", [resource]) => {
             check.resource = (*resource).to_owned();
-            next.kind = RESOURCE_CHECK;
+            next.type_name = RESOURCE_CHECK;
         }
         (RESOURCE_CHECK, "subresource", [name]) => check.subresource = (*name).to_owned(),
         (RESOURCE_CHECK, "namespace", [name]) => check.namespace = (*name).to_owned(),
@@ -46,7 +46,7 @@ pub(super) fn call<'a>(
         (PATH_CHECK | RESOURCE_CHECK, "check", [verb]) => {
             check.verb = (*verb).to_owned();
             next.decision = (next.authorize)(&next.check);
-            next.kind = DECISION;
+            next.type_name = DECISION;
         }
         (DECISION, "allowed", []) => return Some(Ok(Value::Bool(target.decision.is_allowed))),
         (DECISION, "reason", []) => return Some(Ok(Value::text(&*target.decision.reason))),

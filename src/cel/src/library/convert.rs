@@ -82,11 +82,11 @@ fn to_bool<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
     match &**text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(Value::Bool(true)),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(Value::Bool(false)),
-        _ => Err(invalid("ParseBool", text)),
+        _ => Err(go_parse_error("ParseBool", text)),
     }
 }
 
-fn invalid(function: &str, text: &str) -> EvaluationError {
+fn go_parse_error(function: &str, text: &str) -> EvaluationError {
     let message = format!("strconv.{function}: parsing {text:?}: invalid syntax");
     EvaluationError::new(message)
 }
@@ -100,7 +100,7 @@ fn to_int<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
         Value::Double(_) => return Err(overflow()),
         Value::Duration(nanos) => *nanos,
         Value::Timestamp(at) => at.as_second(),
-        Value::String(text) => text.parse().map_err(|_| invalid("ParseInt", text))?,
+        Value::String(text) => text.parse().map_err(|_| go_parse_error("ParseInt", text))?,
         _ => return Err(EvaluationError::no_overload()),
     };
     Ok(Value::Int(number))
@@ -113,7 +113,9 @@ fn to_uint<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
         Value::Int(n) => u64::try_from(*n).map_err(|_| overflow())?,
         Value::Double(f) if *f >= 0.0 && *f < 18_446_744_073_709_551_615.0 => *f as u64,
         Value::Double(_) => return Err(overflow()),
-        Value::String(text) => text.parse().map_err(|_| invalid("ParseUint", text))?,
+        Value::String(text) => text
+            .parse()
+            .map_err(|_| go_parse_error("ParseUint", text))?,
         _ => return Err(EvaluationError::no_overload()),
     };
     Ok(Value::Uint(number))
@@ -124,7 +126,9 @@ fn to_double<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
         Value::Double(f) => *f,
         Value::Int(n) => *n as f64,
         Value::Uint(n) => *n as f64,
-        Value::String(text) => text.parse().map_err(|_| invalid("ParseFloat", text))?,
+        Value::String(text) => text
+            .parse()
+            .map_err(|_| go_parse_error("ParseFloat", text))?,
         _ => return Err(EvaluationError::no_overload()),
     };
     Ok(Value::Double(number))

@@ -20,7 +20,7 @@ pub(super) fn call<'a>(
             let Opaque::Format(format) = &**opaque else {
                 return None;
             };
-            let problems = format.problems(text).into_iter();
+            let problems = format.validate(text).into_iter();
             let problems: Vec<Value> = problems.map(Value::text).collect();
             if problems.is_empty() {
                 Value::Optional(None)

@@ -49,7 +49,7 @@ pub(super) fn call<'a>(
         _ => 0,
     };
     let items = match budget
-        .build_items(built_items)
+        .charge_item_allocation(built_items)
         .and_then(|()| list.items(budget))
     {
         Ok(items) => items,
@@ -59,7 +59,7 @@ pub(super) fn call<'a>(
         ("isSorted", []) => is_sorted(&items),
         ("sum", []) if items.is_empty() => Ok(list.item_zero_value()),
         ("sum", []) => sum(budget, items),
-        ("max" | "min", []) => extreme(function, items),
+        ("max" | "min", []) => min_or_max(function, items),
         ("indexOf", [item]) => position(budget, items.iter().enumerate(), item),
         ("lastIndexOf", [item]) => position(budget, items.iter().enumerate().rev(), item),
         ("slice", [Value::Int(start), Value::Int(end)]) => slice(&items, *start, *end),
@@ -83,7 +83,7 @@ pub(super) fn call<'a>(
 }
 
 fn range<'a>(budget: &mut Budget<'_>, count: i64) -> EvaluationResult<'a> {
-    budget.build_items(usize::try_from(count).unwrap_or(0))?;
+    budget.charge_item_allocation(usize::try_from(count).unwrap_or(0))?;
     Ok(Value::list((0..count).map(Value::Int).collect()))
 }
 
@@ -124,7 +124,7 @@ fn sum<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>) -> EvaluationResult<'
     Ok(sum)
 }
 
-fn extreme<'a>(function: &str, items: Vec<Value<'a>>) -> EvaluationResult<'a> {
+fn min_or_max<'a>(function: &str, items: Vec<Value<'a>>) -> EvaluationResult<'a> {
     let replaces = if function == "max" {
         Ordering::Less
     } else {
@@ -186,10 +186,10 @@ fn flatten<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>, depth: i64) -> Ev
         let mut next = Vec::with_capacity(flat.len());
         for item in flat {
             if item.is_list() {
-                budget.build_items(item.size().unwrap_or(0))?;
+                budget.charge_item_allocation(item.size().unwrap_or(0))?;
                 next.extend(item.items(budget)?);
             } else {
-                budget.build_items(1)?;
+                budget.charge_item_allocation(1)?;
                 next.push(item);
             }
         }
@@ -216,8 +216,8 @@ fn sort<'a>(
     // Charges for about log2(n) comparisons per item.
     let rounds = items.len().checked_ilog2().unwrap_or(0) as usize + 1;
     for (key, _) in &items {
-        budget.visit(rounds)?;
-        budget.read(key.text_bytes().saturating_mul(rounds))?;
+        budget.charge_work(rounds)?;
+        budget.charge_read(key.text_bytes().saturating_mul(rounds))?;
     }
     let is_ordered = |pair: &[(Value, Value)]| order(&pair[0].0, &pair[1].0).is_some();
     if !items.windows(2).all(is_ordered) {

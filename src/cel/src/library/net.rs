@@ -66,9 +66,9 @@ fn ip_function<'a>(function: &str, address: IpAddr) -> Option<Value<'a>> {
 fn cidr_function<'a>(function: &str, cidr: Cidr) -> Option<Value<'a>> {
     Some(match function {
         "ip" => Value::opaque(Opaque::Ip(cidr.address)),
-        "prefixLength" => Value::Int(i64::from(cidr.length)),
+        "prefixLength" => Value::Int(i64::from(cidr.prefix_length)),
         "masked" => Value::opaque(Opaque::Cidr(Cidr {
-            address: masked(cidr.address, cidr.length),
+            address: masked(cidr.address, cidr.prefix_length),
             ..cidr
         })),
         _ => return None,
@@ -78,15 +78,16 @@ fn cidr_function<'a>(function: &str, cidr: Cidr) -> Option<Value<'a>> {
 fn contains<'a>(function: &str, cidr: Cidr, other: &Value<'a>) -> Option<EvaluationResult<'a>> {
     let found = match (function, other) {
         ("containsIP", Value::String(text)) => parse_ip(text).map(|ip| cidr.contains(ip)),
-        ("containsCIDR", Value::String(text)) => {
-            parse_cidr(text).map(|c| c.length >= cidr.length && cidr.contains(c.address))
-        }
+        ("containsCIDR", Value::String(text)) => parse_cidr(text)
+            .map(|c| c.prefix_length >= cidr.prefix_length && cidr.contains(c.address)),
         ("containsIP", Value::Opaque(opaque)) => match **opaque {
             Opaque::Ip(ip) => Ok(cidr.contains(ip)),
             _ => return None,
         },
         ("containsCIDR", Value::Opaque(opaque)) => match **opaque {
-            Opaque::Cidr(c) => Ok(c.length >= cidr.length && cidr.contains(c.address)),
+            Opaque::Cidr(c) => {
+                Ok(c.prefix_length >= cidr.prefix_length && cidr.contains(c.address))
+            }
             _ => return None,
         },
         _ => return None,

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::budget::Budget;
-use crate::compare::{identity, order};
+use crate::compare::{item_identity, order};
 use crate::cost;
 use crate::error::EvaluationError;
 use crate::library::optional;
@@ -38,38 +38,38 @@ struct Arithmetic {
     uint: fn(u64, u64) -> Option<u64>,
     double: Option<fn(f64, f64) -> f64>,
     /// The error message for a zero divisor; empty if the operator does not divide.
-    by_zero: &'static str,
+    zero_divisor_message: &'static str,
 }
 
 const ADD: Arithmetic = Arithmetic {
     int: i64::checked_add,
     uint: u64::checked_add,
     double: Some(|a, b| a + b),
-    by_zero: "",
+    zero_divisor_message: "",
 };
 const SUBTRACT: Arithmetic = Arithmetic {
     int: i64::checked_sub,
     uint: u64::checked_sub,
     double: Some(|a, b| a - b),
-    by_zero: "",
+    zero_divisor_message: "",
 };
 const MULTIPLY: Arithmetic = Arithmetic {
     int: i64::checked_mul,
     uint: u64::checked_mul,
     double: Some(|a, b| a * b),
-    by_zero: "",
+    zero_divisor_message: "",
 };
 const DIVIDE: Arithmetic = Arithmetic {
     int: i64::checked_div,
     uint: u64::checked_div,
     double: Some(|a, b| a / b),
-    by_zero: "division by zero",
+    zero_divisor_message: "division by zero",
 };
 const MODULO: Arithmetic = Arithmetic {
     int: i64::checked_rem,
     uint: u64::checked_rem,
     double: None,
-    by_zero: "modulus by zero",
+    zero_divisor_message: "modulus by zero",
 };
 
 fn overflow(kind: &str) -> EvaluationError {
@@ -83,10 +83,10 @@ fn calculate<'a>(
     operator: &Arithmetic,
 ) -> EvaluationResult<'a> {
     budget.charge(1)?;
-    let is_division = !operator.by_zero.is_empty();
+    let is_division = !operator.zero_divisor_message.is_empty();
     match (a, b) {
         (Value::Int(_), Value::Int(0)) | (Value::Uint(_), Value::Uint(0)) if is_division => {
-            Err(EvaluationError::new(operator.by_zero))
+            Err(EvaluationError::new(operator.zero_divisor_message))
         }
         (Value::Int(a), Value::Int(b)) => {
             let result = (operator.int)(*a, *b).map(Value::Int);
@@ -104,24 +104,24 @@ fn calculate<'a>(
     }
 }
 
-fn shift<'a>(at: Timestamp, nanos: Option<i64>) -> EvaluationResult<'a> {
+fn add_to_timestamp<'a>(at: Timestamp, nanos: Option<i64>) -> EvaluationResult<'a> {
     let shifted = nanos.and_then(|n| at.checked_add(SignedDuration::from_nanos(n)).ok());
     shifted
         .map(Value::Timestamp)
         .ok_or_else(|| overflow("timestamp"))
 }
 
-fn duration<'a>(nanos: Option<i64>) -> EvaluationResult<'a> {
+fn duration_or_overflow<'a>(nanos: Option<i64>) -> EvaluationResult<'a> {
     let duration = nanos.map(Value::Duration);
     duration.ok_or_else(|| overflow("duration"))
 }
 
 fn subtract<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> EvaluationResult<'a> {
     let difference = match (a, b) {
-        (Value::Duration(a), Value::Duration(b)) => duration(a.checked_sub(*b)),
-        (Value::Timestamp(a), Value::Duration(b)) => shift(*a, b.checked_neg()),
+        (Value::Duration(a), Value::Duration(b)) => duration_or_overflow(a.checked_sub(*b)),
+        (Value::Timestamp(a), Value::Duration(b)) => add_to_timestamp(*a, b.checked_neg()),
         (Value::Timestamp(a), Value::Timestamp(b)) => {
-            duration(i64::try_from(a.as_nanosecond() - b.as_nanosecond()).ok())
+            duration_or_overflow(i64::try_from(a.as_nanosecond() - b.as_nanosecond()).ok())
         }
         _ => return calculate(budget, a, b, &SUBTRACT),
     };
@@ -134,27 +134,27 @@ fn add<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> EvaluationR
         (Value::String(x), Value::String(y)) => {
             let size = a.size().unwrap_or(0) + b.size().unwrap_or(0);
             budget.charge(cost::scaled(size as u64, cost::STRING_FACTOR))?;
-            budget.build(x.len() + y.len())?;
+            budget.charge_allocation(x.len() + y.len())?;
             Ok(Value::text([&**x, &**y].concat()))
         }
         (Value::Bytes(x), Value::Bytes(y)) => {
             let size = (x.len() + y.len()) as u64;
             budget.charge(cost::scaled(size, cost::STRING_FACTOR))?;
-            budget.build(x.len() + y.len())?;
+            budget.charge_allocation(x.len() + y.len())?;
             Ok(Value::Bytes([&**x, &**y].concat().into()))
         }
         (Value::Duration(a), Value::Duration(b)) => {
             budget.charge(1)?;
-            duration(a.checked_add(*b))
+            duration_or_overflow(a.checked_add(*b))
         }
         (Value::Timestamp(at), Value::Duration(by))
         | (Value::Duration(by), Value::Timestamp(at)) => {
             budget.charge(1)?;
-            shift(*at, Some(*by))
+            add_to_timestamp(*at, Some(*by))
         }
         _ if a.is_list() && b.is_list() => {
             budget.charge(1)?;
-            budget.build_items(a.size().unwrap_or(0) + b.size().unwrap_or(0))?;
+            budget.charge_item_allocation(a.size().unwrap_or(0) + b.size().unwrap_or(0))?;
             add_lists(budget, a, b)
         }
         _ => calculate(budget, a, b, &ADD),
@@ -172,10 +172,10 @@ fn add_lists<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> Evalu
     }
     let mut positions = std::collections::BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
-        positions.insert(identity(budget, item, kind)?, index);
+        positions.insert(item_identity(budget, item, kind)?, index);
     }
     for item in b.items(budget)? {
-        let identity = identity(budget, &item, kind)?;
+        let identity = item_identity(budget, &item, kind)?;
         match positions.get(&identity) {
             Some(position) => items[*position] = item,
             None => {

@@ -2,7 +2,7 @@
 
 use crate::budget::Budget;
 use crate::error::EvaluationError;
-use crate::time::SECONDS;
+use crate::time::TIMESTAMP_SECONDS_RANGE;
 use crate::value::{EvaluationResult, Key, Value};
 
 pub(super) fn call<'a>(
@@ -30,10 +30,10 @@ pub(super) fn call<'a>(
         }
         ("optional.unwrap" | "unwrapOpt", [list]) => match list.items(budget) {
             Ok(items) => {
-                if let Err(error) = budget.build_items(items.len()) {
+                if let Err(error) = budget.charge_item_allocation(items.len()) {
                     return Some(Err(error));
                 }
-                Value::list(items.iter().filter_map(unwrap).collect())
+                Value::list(items.iter().filter_map(inner_value).collect())
             }
             Err(error) => return Some(Err(error)),
         },
@@ -41,7 +41,7 @@ pub(super) fn call<'a>(
     }))
 }
 
-fn unwrap<'a>(value: &Value<'a>) -> Option<Value<'a>> {
+fn inner_value<'a>(value: &Value<'a>) -> Option<Value<'a>> {
     match value {
         Value::Optional(inner) => inner.as_ref().map(|v| (**v).clone()),
         other => Some(other.clone()),
@@ -55,7 +55,7 @@ fn is_zero(value: &Value<'_>) -> bool {
         Value::Int(n) | Value::Duration(n) => *n == 0,
         Value::Uint(n) => *n == 0,
         Value::Double(f) => *f == 0.0,
-        Value::Timestamp(at) => at.as_second() == *SECONDS.start(),
+        Value::Timestamp(at) => at.as_second() == *TIMESTAMP_SECONDS_RANGE.start(),
         Value::Message(message) => message.fields.is_empty(),
         other => other.size() == Some(0),
     }

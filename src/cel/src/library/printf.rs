@@ -22,11 +22,15 @@ fn too_long<T>() -> Result<T, EvaluationError> {
 }
 
 /// Appends to the result, within its size limit.
-fn push(budget: &mut Budget<'_>, text: &mut String, part: &str) -> Result<(), EvaluationError> {
+fn push_within_limit(
+    budget: &mut Budget<'_>,
+    text: &mut String,
+    part: &str,
+) -> Result<(), EvaluationError> {
     if text.len() + part.len() > TEXT_BYTES_MAX {
         return too_long();
     }
-    budget.build(part.len())?;
+    budget.charge_allocation(part.len())?;
     text.push_str(part);
     Ok(())
 }
@@ -42,9 +46,9 @@ pub(super) fn format(
     let mut text = String::new();
     let mut rest = template;
     while let Some((before, clause)) = rest.split_once('%') {
-        push(budget, &mut text, before)?;
+        push_within_limit(budget, &mut text, before)?;
         if let Some(after) = clause.strip_prefix('%') {
-            push(budget, &mut text, "%")?;
+            push_within_limit(budget, &mut text, "%")?;
             rest = after;
             continue;
         }
@@ -55,29 +59,29 @@ pub(super) fn format(
                 - 1;
             return error(format!("index {index} out of range"));
         };
-        let (precision, clause) = precision(clause)?;
+        let (precision, clause) = parse_precision(clause)?;
         let mut chars = clause.chars();
         let Some(verb) = chars.next() else {
             return error("unexpected end of string");
         };
         if verb == 's' {
-            print(budget, &mut text, value)?;
+            push_value(budget, &mut text, value)?;
         } else {
             // Charges for the worst case: two hexadecimal digits for each byte.
             let length = 2 * value.text_bytes();
-            budget.build(length)?;
+            budget.charge_allocation(length)?;
             if length > TEXT_BYTES_MAX {
                 return too_long();
             }
-            push(budget, &mut text, &filled(verb, precision, value)?)?;
+            push_within_limit(budget, &mut text, &format_clause(verb, precision, value)?)?;
         }
         rest = chars.as_str();
     }
-    push(budget, &mut text, rest)?;
+    push_within_limit(budget, &mut text, rest)?;
     Ok(text)
 }
 
-fn precision(clause: &str) -> Result<(Option<usize>, &str), EvaluationError> {
+fn parse_precision(clause: &str) -> Result<(Option<usize>, &str), EvaluationError> {
     let Some(digits) = clause.strip_prefix('.') else {
         return Ok((None, clause));
     };
@@ -89,7 +93,7 @@ fn precision(clause: &str) -> Result<(Option<usize>, &str), EvaluationError> {
     }
 }
 
-fn filled(
+fn format_clause(
     verb: char,
     precision: Option<usize>,
     value: &Value<'_>,
@@ -98,17 +102,20 @@ fn filled(
     Ok(match (verb, value) {
         ('d', Value::Int(n)) => n.to_string(),
         ('d', Value::Uint(n)) => n.to_string(),
-        ('f', Value::Double(f)) => grouped(&format!("{f:.digits$}")),
+        ('f', Value::Double(f)) => with_thousands_separators(&format!("{f:.digits$}")),
         ('e', Value::Double(f)) => {
             let text = format!("{f:.digits$e}");
             let (mantissa, exponent) = text.split_once('e').unwrap_or((&text, "0"));
             let exponent: i32 = exponent.parse().unwrap_or(0);
             let sign = if exponent < 0 { "⁻" } else { "" };
             let digits = format!("{:02}", exponent.abs());
-            let raised = digits
+            let superscript_digits = digits
                 .bytes()
                 .map(|d| SUPERSCRIPTS[usize::from(d - b'0') % 10]);
-            format!("{mantissa}×10{sign}{}", raised.collect::<String>())
+            format!(
+                "{mantissa}×10{sign}{}",
+                superscript_digits.collect::<String>()
+            )
         }
         ('b', Value::Bool(b)) => u8::from(*b).to_string(),
         ('b', Value::Uint(n)) => format!("{n:b}"),
@@ -117,7 +124,7 @@ fn filled(
         ('X', Value::Uint(n)) => format!("{n:X}"),
         ('b' | 'o' | 'x' | 'X', Value::Int(n)) => {
             let sign = if *n < 0 { "-" } else { "" };
-            let digits = filled(verb, precision, &Value::Uint(n.unsigned_abs()))?;
+            let digits = format_clause(verb, precision, &Value::Uint(n.unsigned_abs()))?;
             format!("{sign}{digits}")
         }
         ('x' | 'X', Value::String(text)) => hex(text.as_bytes(), verb),
@@ -137,7 +144,7 @@ fn filled(
 }
 
 /// The number with commas between thousands.
-fn grouped(number: &str) -> String {
+fn with_thousands_separators(number: &str) -> String {
     let start = usize::from(number.starts_with('-'));
     let end = number.find('.').unwrap_or(number.len());
     let mut text = String::with_capacity(number.len() + number.len() / 3);
@@ -165,36 +172,36 @@ fn hex(bytes: &[u8], verb: char) -> String {
 }
 
 /// Adds a value as `%s` prints it.
-fn print(
+fn push_value(
     budget: &mut Budget<'_>,
     text: &mut String,
     value: &Value<'_>,
 ) -> Result<(), EvaluationError> {
     budget.nested(|budget| {
         if value.is_list() {
-            push(budget, text, "[")?;
+            push_within_limit(budget, text, "[")?;
             for index in 0..value.size().unwrap_or(0) {
                 if index > 0 {
-                    push(budget, text, ", ")?;
+                    push_within_limit(budget, text, ", ")?;
                 }
                 if let Some(item) = value.item(index) {
-                    print_part(budget, text, &item?)?;
+                    push_nested_value(budget, text, &item?)?;
                 }
             }
-            return push(budget, text, "]");
+            return push_within_limit(budget, text, "]");
         }
         if value.is_map() {
-            return print_map(budget, text, value);
+            return push_map(budget, text, value);
         }
-        budget.read(value.text_bytes())?;
+        budget.charge_read(value.text_bytes())?;
         match value {
-            Value::Null => push(budget, text, "null"),
-            other => push(budget, text, &convert::to_string(other)?),
+            Value::Null => push_within_limit(budget, text, "null"),
+            other => push_within_limit(budget, text, &convert::to_string(other)?),
         }
     })
 }
 
-fn print_map(
+fn push_map(
     budget: &mut Budget<'_>,
     text: &mut String,
     map: &Value<'_>,
@@ -205,31 +212,31 @@ fn print_map(
             continue;
         };
         let mut entry = String::new();
-        print_part(budget, &mut entry, &key.value())?;
-        push(budget, &mut entry, ":")?;
-        print_part(budget, &mut entry, &value?)?;
+        push_nested_value(budget, &mut entry, &key.to_value())?;
+        push_within_limit(budget, &mut entry, ":")?;
+        push_nested_value(budget, &mut entry, &value?)?;
         entries.push(entry);
     }
     entries.sort();
-    push(budget, text, "{")?;
+    push_within_limit(budget, text, "{")?;
     for (index, entry) in entries.iter().enumerate() {
         if index > 0 {
-            push(budget, text, ", ")?;
+            push_within_limit(budget, text, ", ")?;
         }
-        push(budget, text, entry)?;
+        push_within_limit(budget, text, entry)?;
     }
-    push(budget, text, "}")
+    push_within_limit(budget, text, "}")
 }
 
 /// Adds a part of a list or a map, in which text is quoted.
-fn print_part(
+fn push_nested_value(
     budget: &mut Budget<'_>,
     text: &mut String,
     part: &Value<'_>,
 ) -> Result<(), EvaluationError> {
     let Value::String(quoted) = part else {
-        return print(budget, text, part);
+        return push_value(budget, text, part);
     };
-    budget.build(quoted.len())?;
-    push(budget, text, &format!("{:?}", &**quoted))
+    budget.charge_allocation(quoted.len())?;
+    push_within_limit(budget, text, &format!("{:?}", &**quoted))
 }

@@ -27,7 +27,7 @@ fn find<'a>(
     pattern: &str,
     rest: &[Value<'a>],
 ) -> EvaluationResult<'a> {
-    let pattern = budget.pattern(pattern)?;
+    let pattern = budget.compile_pattern(pattern)?;
     match (function, rest) {
         ("matches", []) => Ok(Value::Bool(pattern.is_match(text))),
         ("find", []) => Ok(Value::text(pattern.find(text).map_or("", |m| m.as_str()))),
@@ -48,8 +48,8 @@ fn find_all<'a>(
 ) -> EvaluationResult<'a> {
     let mut found = Vec::new();
     for part in pattern.find_iter(text).take(count) {
-        budget.build_items(1)?;
-        budget.build(part.len())?;
+        budget.charge_item_allocation(1)?;
+        budget.charge_allocation(part.len())?;
         found.push(Value::text(part.as_str()));
     }
     Ok(Value::list(found))

@@ -17,7 +17,7 @@ pub(super) fn call<'a>(
             let Opaque::Semver(version) = &**first else {
                 return None;
             };
-            return compare(function, version, rest).map(Ok);
+            return version_function(function, version, rest).map(Ok);
         }
         _ => return None,
     };
@@ -28,7 +28,11 @@ pub(super) fn call<'a>(
     }
 }
 
-fn compare<'a>(function: &str, version: &Version, rest: &[Value<'a>]) -> Option<Value<'a>> {
+fn version_function<'a>(
+    function: &str,
+    version: &Version,
+    rest: &[Value<'a>],
+) -> Option<Value<'a>> {
     let number = |n: u64| Value::Int(i64::try_from(n).unwrap_or(i64::MAX));
     let [other] = rest else {
         return Some(match function {

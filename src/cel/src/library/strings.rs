@@ -94,7 +94,7 @@ fn substring<'a>(text: &str, start: i64, end: i64) -> EvaluationResult<'a> {
 }
 
 /// The byte offset of the character at `index`.
-fn byte_at(text: &str, index: usize) -> usize {
+fn byte_offset(text: &str, index: usize) -> usize {
     let mut indices = text.char_indices();
     indices.nth(index).map_or(text.len(), |(at, _)| at)
 }
@@ -106,7 +106,7 @@ fn index_of<'a>(text: &str, other: &str, from: i64) -> EvaluationResult<'a> {
     let Ok(start) = usize::try_from(from) else {
         return out_of_range(from);
     };
-    let start = byte_at(text, start);
+    let start = byte_offset(text, start);
     let found = text[start..].find(other);
     Ok(Value::Int(found.map_or(-1, |at| {
         text[..start + at].chars().count() as i64
@@ -123,7 +123,7 @@ fn last_index_of<'a>(text: &str, other: &str, from: i64) -> EvaluationResult<'a>
     if start >= text.chars().count() {
         return Ok(Value::Int(-1));
     }
-    let end = (byte_at(text, start) + other.len()).min(text.len());
+    let end = (byte_offset(text, start) + other.len()).min(text.len());
     let mut end = end;
     while !text.is_char_boundary(end) {
         end += 1;
@@ -145,7 +145,7 @@ fn replace<'a>(
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let found = text.matches(old).take(count).count();
     // A short input can produce a long result, which upstream's cost table does not charge for.
-    budget.build(found.saturating_mul(new.len()).saturating_add(text.len()))?;
+    budget.charge_allocation(found.saturating_mul(new.len()).saturating_add(text.len()))?;
     Ok(Value::text(text.replacen(old, new, found)))
 }
 
@@ -161,8 +161,8 @@ fn split<'a>(
         return Ok(Value::list(Vec::new()));
     }
     let parts = text.matches(separator).take(count).count() + 1;
-    budget.build_items(parts)?;
-    budget.build(text.len())?;
+    budget.charge_item_allocation(parts)?;
+    budget.charge_allocation(text.len())?;
     let mut parts: Vec<&str> = if separator.is_empty() {
         let mut rest: &str = text;
         let mut parts = Vec::new();
@@ -196,7 +196,7 @@ fn join<'a>(
     };
     let mut joined = String::new();
     for (index, item) in list.items(budget)?.iter().enumerate() {
-        budget.build(separator.len() + item.text_bytes())?;
+        budget.charge_allocation(separator.len() + item.text_bytes())?;
         if index > 0 {
             joined.push_str(separator);
         }

@@ -5,7 +5,7 @@ use jiff::{SignedDuration, Timestamp, Zoned};
 
 use crate::budget::Budget;
 use crate::error::EvaluationError;
-use crate::time::{SECONDS, parse_duration, parse_timestamp};
+use crate::time::{TIMESTAMP_SECONDS_RANGE, parse_duration, parse_timestamp};
 use crate::value::{EvaluationResult, Value};
 
 pub(super) fn call<'a>(
@@ -52,7 +52,9 @@ fn to_duration<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
 fn to_timestamp<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
     let at = match value {
         Value::Timestamp(_) => return Ok(value.clone()),
-        Value::Int(seconds) if SECONDS.contains(seconds) => Timestamp::from_second(*seconds).ok(),
+        Value::Int(seconds) if TIMESTAMP_SECONDS_RANGE.contains(seconds) => {
+            Timestamp::from_second(*seconds).ok()
+        }
         Value::Int(_) => None,
         Value::String(text) => parse_timestamp(text),
         _ => return Err(EvaluationError::no_overload()),

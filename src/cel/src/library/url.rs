@@ -25,7 +25,7 @@ pub(super) fn call<'a>(
     let Opaque::Url(url) = &**opaque else {
         return None;
     };
-    if let Err(error) = budget.build(opaque.text_bytes()) {
+    if let Err(error) = budget.charge_allocation(opaque.text_bytes()) {
         return Some(Err(error));
     }
     Some(Ok(match function {
@@ -42,7 +42,7 @@ pub(super) fn call<'a>(
 fn query<'a>(budget: &mut Budget<'_>, url: &Url) -> EvaluationResult<'a> {
     let mut parts: BTreeMap<Key<'a>, Vec<Value<'a>>> = BTreeMap::new();
     for (key, value) in form_urlencoded::parse(url.query.as_bytes()) {
-        budget.build_items(2)?;
+        budget.charge_item_allocation(2)?;
         let key = Key::String(Text::Shared((&*key).into()));
         parts.entry(key).or_default().push(Value::text(&*value));
     }

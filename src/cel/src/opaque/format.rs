@@ -42,7 +42,7 @@ impl Format {
     }
 
     /// The validation errors of a string; empty if it is valid.
-    pub(crate) fn problems(self, text: &str) -> Vec<String> {
+    pub(crate) fn validate(self, text: &str) -> Vec<String> {
         // A prefix may end in a dash, because a suffix is appended to it.
         let prefix = |text: &str| match text.strip_suffix('-') {
             Some(start) => format!("{start}a"),

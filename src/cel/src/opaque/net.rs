@@ -11,16 +11,16 @@ pub struct Cidr {
     /// The address, which can have bits outside of the prefix.
     pub address: IpAddr,
     /// The length of the prefix in bits.
-    pub length: u8,
+    pub prefix_length: u8,
 }
 
 impl fmt::Display for Cidr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.length)
+        write!(f, "{}/{}", self.address, self.prefix_length)
     }
 }
 
-pub(crate) fn bits(address: IpAddr) -> u8 {
+pub(crate) fn address_bits(address: IpAddr) -> u8 {
     if address.is_ipv4() { 32 } else { 128 }
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn masked(address: IpAddr, length: u8) -> IpAddr {
 impl Cidr {
     pub(crate) fn contains(self, address: IpAddr) -> bool {
         self.address.is_ipv4() == address.is_ipv4()
-            && masked(address, self.length) == masked(self.address, self.length)
+            && masked(address, self.prefix_length) == masked(self.address, self.prefix_length)
     }
 }
 
@@ -67,7 +67,10 @@ pub(crate) fn parse_cidr(text: &str) -> Result<Cidr, EvaluationError> {
     let address = parse_ip(address)?;
     let is_canonical = length == "0" || !length.starts_with(['0', '+']);
     let length = (length.parse::<u8>().ok())
-        .filter(|l| is_canonical && *l <= bits(address))
+        .filter(|l| is_canonical && *l <= address_bits(address))
         .ok_or_else(problem)?;
-    Ok(Cidr { address, length })
+    Ok(Cidr {
+        address,
+        prefix_length: length,
+    })
 }

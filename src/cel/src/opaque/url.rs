@@ -57,8 +57,8 @@ pub(crate) fn parse(text: &str) -> Result<Url, EvaluationError> {
         }
         url.host = host.to_owned();
         let port = url.port();
-        let is_closed = host.starts_with('[') == host.contains(']');
-        if !is_closed || !port.chars().all(|c| c.is_ascii_digit()) {
+        let are_brackets_balanced = host.starts_with('[') == host.contains(']');
+        if !are_brackets_balanced || !port.chars().all(|c| c.is_ascii_digit()) {
             return problem("invalid port after host");
         }
         rest = path;
@@ -70,12 +70,12 @@ pub(crate) fn parse(text: &str) -> Result<Url, EvaluationError> {
     if !rest.split('%').skip(1).all(is_escaped) {
         return problem("invalid URL escape");
     }
-    url.path = escaped(rest);
+    url.path = percent_encode_path(rest);
     Ok(url)
 }
 
 /// Percent-encodes a path.
-fn escaped(path: &str) -> String {
+fn percent_encode_path(path: &str) -> String {
     let mut text = String::with_capacity(path.len());
     for byte in path.bytes() {
         let is_plain = byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@!'()*%[]".contains(&byte);

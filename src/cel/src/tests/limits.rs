@@ -1,18 +1,18 @@
 //! Tests that the cost limit stops CEL expressions that would take very long or exhaust memory. In the expressions, a single capital letter
 //! (`N`, `L`, `V`) is a placeholder that the test replaces with a large or deep value.
 
-use super::evaluate_within;
+use super::evaluate_with_cost_limit;
 use crate::{Environment, EvaluationError, Program};
 
 /// An expression whose `levels` nested `map` calls build a value of `4^levels` shared parts, at a
 /// cost of about 60 per level.
-fn shared(levels: usize) -> String {
+fn exponentially_large_expression(levels: usize) -> String {
     format!("[1]{}", ".map(x, [x, x, x, x])".repeat(levels))
 }
 
 #[test]
 fn no_function_visits_more_than_the_cost_limit_allows() {
-    let value = shared(28);
+    let value = exponentially_large_expression(28);
     for source in [
         "N == N",
         "N != N || true",
@@ -37,7 +37,7 @@ fn no_function_visits_more_than_the_cost_limit_allows() {
         "lists.range(1000).all(i, N == N || true)",
     ] {
         let source = source.replace('N', &value);
-        let (value, cost) = evaluate_within(&source, 20_000);
+        let (value, cost) = evaluate_with_cost_limit(&source, 20_000);
         assert_eq!(value, Err(EvaluationError::CostLimit), "{source}");
         assert!(cost < 22_000, "{cost} {source}");
     }
@@ -57,7 +57,7 @@ fn text_and_lists_do_not_grow_without_a_limit() {
         ("lists.range(1000)", ".map(x, x.map(y, x).flatten())"),
     ] {
         let source = format!("[{start}]{}.size() == 1", step.repeat(20));
-        let (value, _) = evaluate_within(&source, 100_000);
+        let (value, _) = evaluate_with_cost_limit(&source, 100_000);
         let is_stopped = match &value {
             Err(EvaluationError::CostLimit) => true,
             Err(EvaluationError::Failed(message)) => message == "the formatted text is too long",
@@ -68,7 +68,7 @@ fn text_and_lists_do_not_grow_without_a_limit() {
 }
 
 #[test]
-fn functions_that_cost_little_pay_for_long_texts() {
+fn cheap_functions_are_charged_for_long_strings() {
     let long = "lists.range(500).map(i, 'aaaaaaaaaaaaaaaaaaaa').join('a')";
     for source in [
         "L.map(x, lists.range(100000).all(i, x.size() > 0)) == []",
@@ -77,7 +77,7 @@ fn functions_that_cost_little_pay_for_long_texts() {
         "L.map(x, url('/' + x)).map(x, lists.range(100000).map(i, x.getEscapedPath())) == []",
     ] {
         let source = source.replace('L', &format!("[{long}]"));
-        let (value, _) = evaluate_within(&source, 100_000);
+        let (value, _) = evaluate_with_cost_limit(&source, 100_000);
         assert_eq!(value, Err(EvaluationError::CostLimit), "{source}");
     }
 }
@@ -93,7 +93,7 @@ fn deep_values_are_refused() {
         "'%s'.format([V]) == ''",
         "V.indexOf(V[0]) == 0",
     ] {
-        let (result, _) = evaluate_within(&source.replace('V', &value), 1_000_000);
+        let (result, _) = evaluate_with_cost_limit(&source.replace('V', &value), 1_000_000);
         let error = EvaluationError::new("the value is nested too deeply");
         assert_eq!(result, Err(error), "{source}");
     }

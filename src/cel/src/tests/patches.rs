@@ -10,13 +10,16 @@ use serde_json::{Value as Json, json};
 use crate::{Declaration, Environment, Program, Type, Value};
 
 fn compile(source: &str) -> Result<Program, String> {
-    let environment = Environment::new().with("object", Declaration::dynamic());
+    let environment = Environment::new().with_variable("object", Declaration::dynamic());
     let compiled = Program::compile(&environment.with_patch_types(), source);
     compiled.map_err(|e| e.to_string())
 }
 
 /// Evaluates an expression and converts its value with `read`.
-fn patch(source: &str, read: fn(&Value<'_>) -> Result<Json, String>) -> Result<Json, String> {
+fn evaluate_patch(
+    source: &str,
+    read: fn(&Value<'_>) -> Result<Json, String>,
+) -> Result<Json, String> {
     let program = compile(source)?;
     let object = json!({"spec": {"replicas": 3}, "list": ["a", "b"]});
     let resolve = |_: &str| Some(Value::from_dynamic_json(&object));
@@ -26,7 +29,7 @@ fn patch(source: &str, read: fn(&Value<'_>) -> Result<Json, String>) -> Result<J
 
 #[test]
 fn configurations_are_objects_of_named_types() {
-    let of = |source| patch(source, |v| v.to_configuration());
+    let evaluate = |source| evaluate_patch(source, |v| v.to_apply_configuration());
     for (source, expected) in [
         ("Object{}", json!({})),
         (
@@ -50,23 +53,26 @@ fn configurations_are_objects_of_named_types() {
             json!({"a": 1}),
         ),
     ] {
-        assert_eq!(of(source), Ok(expected), "{source}");
+        assert_eq!(evaluate(source), Ok(expected), "{source}");
         assert_eq!(
             compile(source).map(|p| p.result_type().clone()),
-            Ok(Type::configuration())
+            Ok(Type::apply_configuration())
         );
     }
-    let other_place = "type mismatch: unexpected type name \"Object.x\", expected \"Object.spec\", which matches field name path from root Object type";
-    assert_eq!(of("Object{spec: Object.x{}}"), Err(other_place.into()));
-    assert!(of("Object{spec: quantity('1')}").is_err());
+    let wrong_type_name = "type mismatch: unexpected type name \"Object.x\", expected \"Object.spec\", which matches field name path from root Object type";
+    assert_eq!(
+        evaluate("Object{spec: Object.x{}}"),
+        Err(wrong_type_name.into())
+    );
+    assert!(evaluate("Object{spec: quantity('1')}").is_err());
 }
 
 #[test]
 fn json_patches_are_lists_of_operations() {
-    let of = |source| patch(source, |v| v.to_json_patch());
+    let evaluate = |source| evaluate_patch(source, |v| v.to_json_patch());
     let source = "[JSONPatch{op: 'add', path: '/a/' + jsonpatch.escapeKey('x/y~z'), value: Object.a{b: 1}}, JSONPatch{op: 'remove', path: '/b', from: ''}]";
     assert_eq!(
-        of(source),
+        evaluate(source),
         Ok(
             json!([{"op": "add", "path": "/a/x~1y~0z", "value": {"b": 1}}, {"op": "remove", "path": "/b"}])
         )
@@ -76,11 +82,11 @@ fn json_patches_are_lists_of_operations() {
         Ok(Type::json_patch())
     );
     assert_eq!(Type::json_patch().to_string(), "list(JSONPatch)");
-    assert!(of("[JSONPatch{op: 'add', path: '/', value: Object.a{b: Object.c{}}}]").is_err());
+    assert!(evaluate("[JSONPatch{op: 'add', path: '/', value: Object.a{b: Object.c{}}}]").is_err());
 }
 
 #[test]
-fn wrong_patches_are_refused_with_their_place() {
+fn invalid_patches_are_refused_with_their_position() {
     for (source, message) in [
         (
             "JSONPatch{op: 1}",

@@ -13,7 +13,7 @@ pub const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(360);
 
 /// A volume that pods of the node use.
 #[derive(Clone, Debug)]
-pub struct WantedVolume {
+pub struct DesiredVolume {
     /// The volume. Its CSI driver requires attachment.
     pub volume: Arc<PersistentVolume>,
     /// The pods of the node that use the volume.
@@ -37,7 +37,7 @@ pub struct PlanInput<'a> {
     /// The node, unless it was deleted.
     pub node: Option<&'a NodeView>,
     /// The volumes that the node's pods use.
-    pub wanted: &'a [WantedVolume],
+    pub desired: &'a [DesiredVolume],
     /// The VolumeAttachments of the node.
     pub attachments: &'a [Attachment],
     /// The time since which each attachment has been unneeded, by attachment name.
@@ -50,21 +50,21 @@ pub struct PlanInput<'a> {
 #[derive(Debug, Default)]
 pub struct AttachmentPlan<'a> {
     /// The volumes to attach.
-    pub attach: Vec<&'a WantedVolume>,
+    pub attach: Vec<&'a DesiredVolume>,
     /// Volumes that cannot be attached, because they are attached to another node.
-    pub blocked: Vec<&'a WantedVolume>,
+    pub multi_attach_conflicts: Vec<&'a DesiredVolume>,
     /// The attachments to delete, after the status of the node does not list them any more.
     pub detach: Vec<&'a Attachment>,
     /// `status.volumesAttached` of the node.
-    pub attached: Vec<AttachedVolume>,
+    pub volumes_attached: Vec<AttachedVolume>,
     /// The time since which each attachment has been unneeded, by attachment name.
     pub unneeded_since: BTreeMap<String, Timestamp>,
     /// The time of the next forced detachment of a volume that the node may still use.
-    pub wake_at: Option<Timestamp>,
+    pub requeue_at: Option<Timestamp>,
 }
 
 /// The name of a volume in the status of nodes; empty if it is not a CSI volume.
-pub fn unique_name(volume: &PersistentVolume) -> String {
+pub fn unique_volume_name(volume: &PersistentVolume) -> String {
     let csi = volume.spec.csi.as_ref();
     csi.map_or_else(String::new, |c| {
         format!("kubernetes.io/csi/{}^{}", c.driver, c.volume_handle)
@@ -77,7 +77,7 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> AttachmentPlan<'a> {
     let name_of = |a: &Attachment| a.object.spec.source.persistent_volume_name.clone();
     let is_wanted = |a: &Attachment| {
         let name = name_of(a);
-        let mut wanted = input.wanted.iter();
+        let mut wanted = input.desired.iter();
         wanted.any(|w| name.as_ref() == Some(&w.volume.metadata.name))
     };
     for a in input.attachments {
@@ -98,14 +98,14 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> AttachmentPlan<'a> {
             result.unneeded_since.insert(m.name.clone(), since);
         }
         if a.object.status.attached && !a.unique_name.is_empty() {
-            result.attached.push(AttachedVolume {
+            result.volumes_attached.push(AttachedVolume {
                 name: a.unique_name.clone(),
                 device_path: String::new(),
             });
         }
     }
-    result.attached.sort_by(|a, b| a.name.cmp(&b.name));
-    for w in input.wanted {
+    result.volumes_attached.sort_by(|a, b| a.name.cmp(&b.name));
+    for w in input.desired {
         let name = Some(&w.volume.metadata.name);
         if input
             .attachments
@@ -115,7 +115,7 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> AttachmentPlan<'a> {
             continue;
         }
         if w.is_attached_elsewhere && !w.volume.is_multi_attach_allowed() {
-            result.blocked.push(w);
+            result.multi_attach_conflicts.push(w);
         } else if input.node.is_some() {
             result.attach.push(w);
         }
@@ -128,7 +128,7 @@ fn may_detach(
     input: &PlanInput<'_>,
     plan: &mut AttachmentPlan<'_>,
     attachment: &Attachment,
-    since: Timestamp,
+    unneeded_since: Timestamp,
 ) -> bool {
     // A deleted node no longer reports which volumes it uses.
     let is_in_use = input
@@ -141,11 +141,14 @@ fn may_detach(
         return false;
     }
     let timeout = SignedDuration::try_from(UNMOUNT_TIMEOUT).unwrap_or_default();
-    let due = since.saturating_add(timeout).unwrap_or(input.now);
-    if due > input.now {
-        plan.wake_at = Some(plan.wake_at.map_or(due, |at| at.min(due)));
+    let force_detach_at = unneeded_since.saturating_add(timeout).unwrap_or(input.now);
+    if force_detach_at > input.now {
+        plan.requeue_at = Some(
+            plan.requeue_at
+                .map_or(force_detach_at, |at| at.min(force_detach_at)),
+        );
     }
-    due <= input.now
+    force_detach_at <= input.now
 }
 
 #[cfg(test)]
@@ -172,10 +175,10 @@ mod tests {
         }
     }
 
-    fn wanted(volume: &str, mode: &str, is_attached_elsewhere: bool) -> WantedVolume {
+    fn desired_volume(volume: &str, mode: &str, is_attached_elsewhere: bool) -> DesiredVolume {
         let object = json!({"metadata": {"name": volume}, "spec": {
             "accessModes": [mode], "csi": {"driver": "d", "volumeHandle": volume}}});
-        WantedVolume {
+        DesiredVolume {
             volume: Arc::new(view(object)),
             pods: Vec::new(),
             is_attached_elsewhere,
@@ -190,26 +193,26 @@ mod tests {
     fn only_volumes_that_nodes_can_share_are_attached_twice() {
         let node = node("True", &[]);
         let wanted = [
-            wanted("there", "ReadWriteOnce", false),
-            wanted("new", "ReadWriteOnce", false),
-            wanted("taken", "ReadWriteOnce", true),
-            wanted("shared", "ReadWriteMany", true),
+            desired_volume("there", "ReadWriteOnce", false),
+            desired_volume("new", "ReadWriteOnce", false),
+            desired_volume("taken", "ReadWriteOnce", true),
+            desired_volume("shared", "ReadWriteMany", true),
         ];
         let (attachments, unneeded_since) = ([attachment("there")], BTreeMap::new());
         let p = plan(&PlanInput {
             node: Some(&node),
-            wanted: &wanted,
+            desired: &wanted,
             attachments: &attachments,
             unneeded_since: &unneeded_since,
             now: at(0),
         });
-        let names = |list: &[&WantedVolume]| -> Vec<String> {
+        let names = |list: &[&DesiredVolume]| -> Vec<String> {
             let names = list.iter().map(|w| w.volume.metadata.name.clone());
             names.collect()
         };
         assert_eq!(names(&p.attach), ["new", "shared"]);
-        assert_eq!(names(&p.blocked), ["taken"]);
-        assert_eq!(p.attached[0].name, "kubernetes.io/csi/d^there");
+        assert_eq!(names(&p.multi_attach_conflicts), ["taken"]);
+        assert_eq!(p.volumes_attached[0].name, "kubernetes.io/csi/d^there");
         assert!(p.detach.is_empty());
     }
 
@@ -221,14 +224,14 @@ mod tests {
             let since = BTreeMap::from([("csi-v".to_owned(), at(0))]);
             let p = plan(&PlanInput {
                 node,
-                wanted: &[],
+                desired: &[],
                 attachments: &attachments,
                 unneeded_since: &since,
                 now: at(seconds),
             });
             // A volume that is about to be detached is not reported as attached.
-            assert_ne!(p.detach.is_empty(), p.attached.is_empty());
-            (!p.detach.is_empty(), p.wake_at)
+            assert_ne!(p.detach.is_empty(), p.volumes_attached.is_empty());
+            (!p.detach.is_empty(), p.requeue_at)
         };
         assert_eq!(detaches(Some(&node("True", &[])), 0), (true, None));
         assert_eq!(detaches(Some(&node("True", &in_use)), 9999), (false, None));

@@ -45,7 +45,7 @@ impl<'a> Owner<'a> {
 
 /// The objects that a controller owns, adopts and releases.
 #[derive(Debug)]
-pub(crate) struct Claims<V> {
+pub(crate) struct ClaimPlan<V> {
     /// Controlled objects that match the selector.
     pub(crate) owned: Vec<Arc<V>>,
     /// Orphans that match the selector.
@@ -56,11 +56,11 @@ pub(crate) struct Claims<V> {
 
 /// Decides which of these objects belong to a controller. A controller that is being deleted neither adopts nor
 /// releases.
-pub(crate) fn claim<V: View>(
+pub(crate) fn plan_claims<V: View>(
     owner: &ObjectMeta,
     objects: impl IntoIterator<Item = Arc<V>>,
     matches: impl Fn(&V) -> bool,
-) -> Claims<V> {
+) -> ClaimPlan<V> {
     let (mut owned, mut adopt, mut release) = (Vec::new(), Vec::new(), Vec::new());
     for object in objects {
         let m = object.metadata();
@@ -74,7 +74,7 @@ pub(crate) fn claim<V: View>(
             _ => {}
         }
     }
-    Claims {
+    ClaimPlan {
         owned,
         adopt,
         release,
@@ -123,7 +123,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
         objects: Vec<Arc<V>>,
         matches: impl Fn(&V) -> bool,
     ) -> Result<Vec<Arc<V>>, CallError> {
-        let claims = claim(self.owner.metadata, objects, matches);
+        let claims = plan_claims(self.owner.metadata, objects, matches);
         for object in &claims.release {
             self.release(object).await?;
         }
@@ -145,14 +145,17 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
         }
         let mut owners = object.metadata().owner_references.clone();
         owners.push(self.owner.controller_ref());
-        self.write(object, &owners, self.finalizer).await
+        self.patch_owner_references(object, &owners, self.finalizer)
+            .await
     }
 
     /// Removes the owner from the references of an object.
     pub(crate) async fn release(&self, object: &V) -> Result<(), CallError> {
         let mut owners = object.metadata().owner_references.clone();
         owners.retain(|o| o.uid != self.owner.metadata.uid);
-        self.write(object, &owners, None).await.map(drop)
+        self.patch_owner_references(object, &owners, None)
+            .await
+            .map(drop)
     }
 
     /// Reads the owner from the API to check that it still exists: the informer may not show its deletion yet.
@@ -167,7 +170,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
 
     /// Patches the owner references of an object, and adds or (with `None`) removes the owner's finalizer. Returns whether the object still
     /// exists.
-    async fn write(
+    async fn patch_owner_references(
         &self,
         object: &V,
         owners: &[OwnerReference],
@@ -188,7 +191,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
 
 /// Enqueues the controllers of changed objects: the controller that the owner reference names or, for an orphan, each controller whose
 /// selector matches.
-pub(crate) fn enqueue_controllers_of<V: View, C: View>(
+pub(crate) fn enqueue_owners_on_change<V: View, C: View>(
     objects: &Informer<V>,
     queue: &WorkQueue<Key>,
     resource: &'static Resource,
@@ -251,7 +254,7 @@ mod tests {
         };
         let names = |owner: &ObjectMeta| {
             let is_x = |m: &Meta| m.metadata.labels["app"] == "x";
-            let claims = claim(owner, objects.iter().cloned(), is_x);
+            let claims = plan_claims(owner, objects.iter().cloned(), is_x);
             [claims.owned, claims.adopt, claims.release].map(|list| {
                 let names = list.iter().map(|o| o.metadata.name.clone());
                 names.collect::<Vec<_>>().join(" ")

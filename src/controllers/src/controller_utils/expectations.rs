@@ -16,7 +16,7 @@ use crate::views::Pod;
 #[derive(Clone)]
 pub(crate) struct DeletionExpectations {
     pods: Informer<Pod>,
-    pending: Arc<Mutex<HashSet<String>>>,
+    pending_uids: Arc<Mutex<HashSet<String>>>,
 }
 
 impl DeletionExpectations {
@@ -32,23 +32,23 @@ impl DeletionExpectations {
         });
         DeletionExpectations {
             pods: pods.clone(),
-            pending,
+            pending_uids: pending,
         }
     }
 
     /// The uids whose deletion is expected.
-    pub(crate) fn pending(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.pending.lock()
+    pub(crate) fn pending_uids(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.pending_uids.lock()
     }
 
     /// Records that the deletion of a pod will be requested.
-    pub(super) fn expect(&self, pod: &Pod) {
-        self.pending.lock().insert(pod.metadata.uid.clone());
+    pub(super) fn expect_deletion(&self, pod: &Pod) {
+        self.pending_uids.lock().insert(pod.metadata.uid.clone());
     }
 
     /// Drops the expectation of a deletion that failed.
     pub(super) fn cancel(&self, pod: &Pod) {
-        self.pending.lock().remove(&pod.metadata.uid);
+        self.pending_uids.lock().remove(&pod.metadata.uid);
     }
 
     /// Drops the expectation of a successful deletion if the informer shows it already: no further event would fulfil

@@ -39,7 +39,7 @@ impl PodControl {
     /// Creates a pod for its owner. Events and errors follow upstream's `CreatePods`.
     pub(crate) async fn create(&self, owner: Owner<'_>, pod: &Value) -> Result<(), CallError> {
         let namespace = &owner.metadata.namespace;
-        match self.create_pod(namespace, pod).await {
+        match self.create_without_event(namespace, pod).await {
             Ok(created) => {
                 let text = format!("Created pod: {}", object::name(&created));
                 let object_ref = owner.object_ref();
@@ -58,7 +58,7 @@ impl PodControl {
     }
 
     /// Creates a pod without an event.
-    pub(crate) async fn create_pod(
+    pub(crate) async fn create_without_event(
         &self,
         namespace: &str,
         pod: &Value,
@@ -70,7 +70,7 @@ impl PodControl {
 
     /// Deletes a pod of this owner. Events follow upstream's `DeletePod`.
     pub(crate) async fn delete(&self, owner: Owner<'_>, pod: &Pod) -> Result<(), CallError> {
-        match self.delete_pod(pod).await {
+        match self.delete_without_event(pod).await {
             Ok(true) => {
                 let text = format!("Deleted pod: {}", pod.metadata.name);
                 let object_ref = owner.object_ref();
@@ -88,10 +88,10 @@ impl PodControl {
     }
 
     /// Deletes a pod without an event. Returns false if it did not exist any more.
-    pub(crate) async fn delete_pod(&self, pod: &Pod) -> Result<bool, CallError> {
+    pub(crate) async fn delete_without_event(&self, pod: &Pod) -> Result<bool, CallError> {
         let m = &pod.metadata;
         let options = DeleteOptions::for_uid(&m.uid);
-        self.expectations.expect(pod);
+        self.expectations.expect_deletion(pod);
         let deleted = self
             .client
             .delete(known::pods(), &m.namespace, &m.name, &options);

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{ControllerRefManager, Owner, safe_hash};
 use crate::context::ControllerContext;
 use crate::views::ControllerRevision;
-use crate::writes::{delete_if_unchanged, patch_if_unchanged};
+use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 
 /// The longest prefix of a revision's name, which leaves space for the hash.
 const NAME_PREFIX_CHARS_MAX: usize = 223;
@@ -74,7 +74,7 @@ impl RevisionHistory {
     }
 
     /// The revisions of a workload, the newest last. Orphans that match are adopted.
-    pub(crate) async fn claim(
+    pub(crate) async fn claim_revisions(
         &self,
         owner: Owner<'_>,
         selector: &Selector,
@@ -83,13 +83,13 @@ impl RevisionHistory {
         let refs = ControllerRefManager::new(owner, &self.client, self.resource, &self.revisions);
         let matches = |r: &ControllerRevision| selector.matches(&r.metadata.labels);
         let mut owned = refs.claim(candidates, matches).await?;
-        owned.sort_by(|a, b| a.age().cmp(&b.age()));
+        owned.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
         Ok(owned)
     }
 
     /// Returns the revision with this template, and creates it if it is not in `revisions`. `collision_count` is incremented if a revision
     /// with another template already has the name of the new revision.
-    pub(crate) async fn sync(
+    pub(crate) async fn ensure_revision(
         &self,
         owner: Owner<'_>,
         template: Value,
@@ -168,7 +168,7 @@ impl RevisionHistory {
             return Ok(());
         };
         for revision in &old[..old.len().saturating_sub(limit)] {
-            delete_if_unchanged(&self.client, self.resource, &revision.metadata).await?;
+            delete_if_same_uid(&self.client, self.resource, &revision.metadata).await?;
         }
         Ok(())
     }

@@ -11,9 +11,9 @@ use kontiki_api::object::time_text;
 use crate::views::{CronJob, CronJobStatus, Job};
 
 /// Added to the time until the next start, to allow for clock skew (upstream's `nextScheduleDelta`).
-const MARGIN: Duration = Duration::from_millis(100);
+const NEXT_SCHEDULE_DELTA: Duration = Duration::from_millis(100);
 /// A warning is recorded if more starts than this were missed.
-const MISSED_MAX: i64 = 100;
+const MISSED_STARTS_MAX: i64 = 100;
 /// The two types of events, as values of `is_warning`.
 const WARNING: bool = true;
 const NORMAL: bool = false;
@@ -41,7 +41,7 @@ pub(super) fn plan(cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Cro
     };
     plan.update_status(jobs);
     if !cron_job.metadata.is_deleting() && !cron_job.spec.suspend {
-        plan.schedule(cron_job, jobs, now);
+        plan.plan_next_job(cron_job, jobs, now);
     }
     plan
 }
@@ -71,7 +71,7 @@ fn finished_beyond_history(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job
             continue;
         };
         let finished = |j: &&Arc<Job>| {
-            !j.metadata.is_deleting() && j.finished().is_some_and(|c| c.kind == kind)
+            !j.metadata.is_deleting() && j.finished_condition().is_some_and(|c| c.kind == kind)
         };
         let mut finished: Vec<_> = jobs.iter().filter(finished).cloned().collect();
         finished.sort_by_cached_key(|j| {
@@ -85,7 +85,7 @@ fn finished_beyond_history(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job
 }
 
 impl CronJobPlan {
-    fn event(&mut self, is_warning: bool, reason: &'static str, message: impl Into<String>) {
+    fn add_event(&mut self, is_warning: bool, reason: &'static str, message: impl Into<String>) {
         self.events.push((is_warning, reason, message.into()));
     }
 
@@ -95,26 +95,26 @@ impl CronJobPlan {
         for reference in active {
             let name = &reference.name;
             let job = jobs.iter().find(|j| j.metadata.uid == reference.uid);
-            match job.map(|j| j.finished()) {
+            match job.map(|j| j.finished_condition()) {
                 None => {
                     let message = format!("Active job went missing: {name}");
-                    self.event(NORMAL, "MissingJob", message);
+                    self.add_event(NORMAL, "MissingJob", message);
                 }
                 Some(Some(c)) => {
                     let message = format!("Saw completed job: {name}, condition: {}", c.kind);
-                    self.event(NORMAL, "SawCompletedJob", message);
+                    self.add_event(NORMAL, "SawCompletedJob", message);
                 }
                 Some(None) => self.status.active.push(reference),
             }
         }
         for job in jobs {
             let is_active = self.status.active.iter().any(|a| a.uid == job.metadata.uid);
-            match job.finished() {
+            match job.finished_condition() {
                 None if !is_active => {
                     let name = &job.metadata.name;
                     let message =
                         format!("Saw a job that the controller did not create or forgot: {name}");
-                    self.event(WARNING, "UnexpectedJob", message);
+                    self.add_event(WARNING, "UnexpectedJob", message);
                 }
                 Some(c) if c.kind == "Complete" => {
                     let completed = &job.status.completion_time;
@@ -128,13 +128,13 @@ impl CronJobPlan {
         }
     }
 
-    fn schedule(&mut self, cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp) {
+    fn plan_next_job(&mut self, cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp) {
         let spec = &cron_job.spec;
         let zone = match time_zone(cron_job) {
             Ok(zone) => zone,
             Err(e) => {
                 let name = spec.time_zone.as_deref().unwrap_or_default();
-                return self.event(
+                return self.add_event(
                     WARNING,
                     "UnknownTimeZone",
                     format!("invalid timeZone: {name:?}: {e}"),
@@ -145,7 +145,7 @@ impl CronJobPlan {
             Ok(schedule) => schedule,
             Err(e) => {
                 let message = format!("unparseable schedule: {:?} : {e}", spec.schedule);
-                return self.event(WARNING, "UnparseableSchedule", message);
+                return self.add_event(WARNING, "UnparseableSchedule", message);
             }
         };
         let Some(next) = schedule.next(now, &zone) else {
@@ -153,22 +153,23 @@ impl CronJobPlan {
                 "invalid schedule: {} : it never matches a future time",
                 spec.schedule
             );
-            return self.event(WARNING, "InvalidSchedule", message);
+            return self.add_event(WARNING, "InvalidSchedule", message);
         };
         let until_next = Duration::try_from(next.duration_since(now)).unwrap_or_default();
-        self.requeue_after = Some(until_next + MARGIN);
-        let Some((scheduled, missed)) = latest_unmet(cron_job, now, &schedule, &zone) else {
+        self.requeue_after = Some(until_next + NEXT_SCHEDULE_DELTA);
+        let Some((scheduled, missed)) = most_recent_schedule_time(cron_job, now, &schedule, &zone)
+        else {
             return;
         };
-        if missed > MISSED_MAX {
+        if missed > MISSED_STARTS_MAX {
             let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-            self.event(WARNING, "TooManyMissedTimes", message);
+            self.add_event(WARNING, "TooManyMissedTimes", message);
         }
         let deadline = spec.starting_deadline_seconds;
         if deadline.is_some_and(|d| now.duration_since(scheduled).as_secs() > d) {
             let time = scheduled.strftime("%a, %d %b %Y %H:%M:%S +0000");
             let message = format!("Missed scheduled time to start a job: {time}");
-            return self.event(WARNING, "MissSchedule", message);
+            return self.add_event(WARNING, "MissSchedule", message);
         }
         let name = job_name(cron_job, scheduled);
         let is_started = self.status.active.iter().any(|a| a.name == name)
@@ -178,7 +179,7 @@ impl CronJobPlan {
         }
         if spec.concurrency_policy == "Forbid" && !self.status.active.is_empty() {
             let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
-            return self.event(NORMAL, "JobAlreadyActive", message);
+            return self.add_event(NORMAL, "JobAlreadyActive", message);
         }
         if spec.concurrency_policy == "Replace" {
             let replaced = std::mem::take(&mut self.status.active);
@@ -191,7 +192,7 @@ impl CronJobPlan {
 
 /// The latest time at which a Job should have been created since the last one, and how many such times have passed (upstream's
 /// `mostRecentScheduleTime`).
-fn latest_unmet(
+fn most_recent_schedule_time(
     cron_job: &CronJob,
     now: Timestamp,
     schedule: &Schedule,
@@ -248,7 +249,7 @@ mod tests {
         format!("2026-12-21T{time}Z").parse().expect("a time")
     }
 
-    fn created(plan: &CronJobPlan) -> Option<String> {
+    fn created_job_time(plan: &CronJobPlan) -> Option<String> {
         plan.create.map(time_text)
     }
 
@@ -260,17 +261,23 @@ mod tests {
     fn jobs_start_at_the_scheduled_times() {
         let c = cron_job(json!({}), json!({}));
         let early = plan(&c, &[], at("10:04:00"));
-        assert_eq!(created(&early), None);
+        assert_eq!(created_job_time(&early), None);
         assert_eq!(early.requeue_after, Some(Duration::from_millis(60_100)));
         let due = plan(&c, &[], at("10:05:01"));
-        assert_eq!(created(&due).as_deref(), Some("2026-12-21T10:05:00Z"));
+        assert_eq!(
+            created_job_time(&due).as_deref(),
+            Some("2026-12-21T10:05:00Z")
+        );
         let done = cron_job(
             json!({}),
             json!({"lastScheduleTime": "2026-12-21T10:05:00Z"}),
         );
-        assert_eq!(created(&plan(&done, &[], at("10:05:01"))), None);
+        assert_eq!(created_job_time(&plan(&done, &[], at("10:05:01"))), None);
         let suspended = cron_job(json!({"suspend": true}), json!({}));
-        assert_eq!(created(&plan(&suspended, &[], at("10:05:01"))), None);
+        assert_eq!(
+            created_job_time(&plan(&suspended, &[], at("10:05:01"))),
+            None
+        );
     }
 
     #[test]
@@ -280,22 +287,28 @@ mod tests {
             json!({"lastScheduleTime": "2020-01-01T00:00:00Z"}),
         );
         let late = plan(&c, &[], at("10:07:00"));
-        assert_eq!(created(&late).as_deref(), Some("2026-12-21T10:05:00Z"));
+        assert_eq!(
+            created_job_time(&late).as_deref(),
+            Some("2026-12-21T10:05:00Z")
+        );
         assert_eq!(reasons(&late), ["TooManyMissedTimes"]);
         let strict = cron_job(json!({"startingDeadlineSeconds": 60}), json!({}));
-        assert_eq!(created(&plan(&strict, &[], at("10:07:00"))), None);
+        assert_eq!(created_job_time(&plan(&strict, &[], at("10:07:00"))), None);
         let irregular = cron_job(
             json!({"schedule": "30 6-16/4 * * 1-5"}),
             json!({"lastScheduleTime": "2026-12-18T06:30:00Z"}),
         );
-        let latest = created(&plan(&irregular, &[], at("10:31:00")));
+        let latest = created_job_time(&plan(&irregular, &[], at("10:31:00")));
         assert_eq!(latest.as_deref(), Some("2026-12-21T10:30:00Z"));
         // No Job starts during a gap in the schedule. Otherwise one would be started for each missed time of the afternoon, one after the other.
         let office_hours = cron_job(
             json!({"schedule": "*/5 8-18 * * *"}),
             json!({"lastScheduleTime": "2026-12-21T16:00:00Z"}),
         );
-        assert_eq!(created(&plan(&office_hours, &[], at("20:00:00"))), None);
+        assert_eq!(
+            created_job_time(&plan(&office_hours, &[], at("20:00:00"))),
+            None
+        );
     }
 
     #[test]

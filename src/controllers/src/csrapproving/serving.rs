@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kontiki_pki::MACHINE_NAME;
+use kontiki_pki::MACHINE_API_DNS_NAME;
 use kontiki_pki::ca::SubjectAltNames;
 use kontiki_pki::csr::Pkcs10Request;
 
@@ -46,9 +46,12 @@ pub fn decide(
     };
     let node_name = &node.metadata.name;
     // Administrators connect to every machine by this name; no DNS server resolves it.
-    let dns_names = request.dns_names.iter().filter(|n| *n != MACHINE_NAME);
+    let dns_names = request
+        .dns_names
+        .iter()
+        .filter(|n| *n != MACHINE_API_DNS_NAME);
     for name in dns_names {
-        if name != node_name || is_service(name) || reserved.dns_names.contains(name) {
+        if name != node_name || is_service_dns_name(name) || reserved.dns_names.contains(name) {
             return ServingDecision::LeavePending(format!(
                 "the name {name} does not belong exclusively to node {node_name}"
             ));
@@ -93,7 +96,7 @@ pub fn decide(
 }
 
 /// Whether this is the DNS name of a Service, such as that of a webhook.
-fn is_service(name: &str) -> bool {
+fn is_service_dns_name(name: &str) -> bool {
     name.ends_with(".svc") || name.contains(".svc.")
 }
 
@@ -137,11 +140,11 @@ mod tests {
             dns_names: vec!["api.example.com".into()],
             addresses: vec!["192.0.2.9".parse().expect("an address")],
         };
-        let own = nodes.iter().find(|n| n.metadata.name == name);
+        let requesting_node = nodes.iter().find(|n| n.metadata.name == name);
         decide(
             &csr,
-            &csr.request().expect("a request"),
-            own.map(|n| &**n),
+            &csr.parse_request().expect("a request"),
+            requesting_node.map(|n| &**n),
             nodes,
             Some(&masters),
             &reserved,
@@ -167,7 +170,7 @@ mod tests {
         assert_eq!(
             decision_for(
                 "n1",
-                &["n1", MACHINE_NAME],
+                &["n1", MACHINE_API_DNS_NAME],
                 &["10.0.0.1", "10.1.0.1"],
                 &nodes
             ),
@@ -186,7 +189,7 @@ mod tests {
 
     #[test]
     fn names_and_addresses_of_others_are_left_to_administrators() {
-        let claims = [
+        let reported_addresses = [
             "10.0.0.1",
             "10.0.0.2",
             "192.0.2.1",
@@ -194,7 +197,7 @@ mod tests {
             "127.0.0.1",
         ];
         let nodes = [
-            node("n1", &claims),
+            node("n1", &reported_addresses),
             node("n2", &["10.0.0.2"]),
             node("api.example.com", &["10.0.0.3"]),
             node("hook.kube-system.svc", &["10.0.0.4"]),
@@ -235,18 +238,18 @@ mod tests {
         let usages = ["digital signature", "server auth"];
         let mut csr = csr("kubelet-serving", "system:node:n2", &profile, &usages);
         csr.spec.groups.push(NODES_GROUP.into());
-        let request = csr.request().expect("a request");
-        let (own, reserved) = (Some(&*nodes[0]), SubjectAltNames::default());
-        let decision = decide(&csr, &request, own, &nodes, None, &reserved);
+        let request = csr.parse_request().expect("a request");
+        let (requesting_node, reserved) = (Some(&*nodes[0]), SubjectAltNames::default());
+        let decision = decide(&csr, &request, requesting_node, &nodes, None, &reserved);
         assert!(
             matches!(decision, ServingDecision::LeavePending(_)),
             "{decision:?}"
         );
         csr.spec.username = "system:node:n1".into();
-        let decision = decide(&csr, &request, own, &nodes, None, &reserved);
+        let decision = decide(&csr, &request, requesting_node, &nodes, None, &reserved);
         assert_eq!(decision, ServingDecision::Approve);
         csr.spec.groups.clear();
-        let decision = decide(&csr, &request, own, &nodes, None, &reserved);
+        let decision = decide(&csr, &request, requesting_node, &nodes, None, &reserved);
         assert!(
             matches!(decision, ServingDecision::LeavePending(_)),
             "{decision:?}"

@@ -8,7 +8,7 @@ use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::object;
 use kontiki_api::taints::{
-    NO_EXECUTE, NO_SCHEDULE, NOT_READY, Toleration, UNREACHABLE, UNSCHEDULABLE, tolerated,
+    NO_EXECUTE, NO_SCHEDULE, NOT_READY, Toleration, UNREACHABLE, UNSCHEDULABLE, is_tolerated,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -57,15 +57,15 @@ struct RawNodeAffinity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NodeFit {
     /// Daemon pods run on the node.
-    Run,
+    ShouldRun,
     /// A `NoSchedule` taint is not tolerated: no pod is created, and existing pods stay.
-    Keep,
+    KeepExistingOnly,
     /// Daemon pods must not run on the node; existing pods are deleted.
-    Stop,
+    MustNotRun,
 }
 
 /// The template with the tolerations of daemon pods.
-pub(super) fn with_tolerations(mut template: Value) -> Value {
+pub(super) fn with_daemon_tolerations(mut template: Value) -> Value {
     let is_host_network = object::is_true(&template, &["spec", "hostNetwork"]);
     let network = is_host_network.then_some((NETWORK_UNAVAILABLE, NO_SCHEDULE));
     let mut tolerations = object::list(&template, &["spec", "tolerations"]).to_vec();
@@ -110,20 +110,20 @@ impl Placement {
     /// Whether the pods run on a node (upstream's `NodeShouldRunDaemonPod`).
     pub(super) fn fit(&self, node: &NodeView) -> NodeFit {
         if !self.matches(&node.metadata) {
-            return NodeFit::Stop;
+            return NodeFit::MustNotRun;
         }
         let mut untolerated = node
             .spec
             .taints
             .iter()
-            .filter(|t| !tolerated(&self.tolerations, t));
+            .filter(|t| !is_tolerated(&self.tolerations, t));
         let effects: Vec<&str> = untolerated.by_ref().map(|t| t.effect.as_str()).collect();
         if effects.contains(&NO_EXECUTE) {
-            NodeFit::Stop
+            NodeFit::MustNotRun
         } else if effects.contains(&NO_SCHEDULE) {
-            NodeFit::Keep
+            NodeFit::KeepExistingOnly
         } else {
-            NodeFit::Run
+            NodeFit::ShouldRun
         }
     }
 }
@@ -134,31 +134,40 @@ mod tests {
 
     fn fit(spec: &Value, node: &Value) -> NodeFit {
         let node = serde_json::from_value(node.clone()).expect("a node");
-        Placement::from_template(&with_tolerations(json!({ "spec": spec }))).fit(&node)
+        Placement::from_template(&with_daemon_tolerations(json!({ "spec": spec }))).fit(&node)
     }
 
     #[test]
     fn nodes_are_selected_by_labels_names_and_taints() {
         let node = |taints: Value| json!({"metadata": {"name": "n", "labels": {"a": "b"}}, "spec": {"taints": taints}});
         let plain = node(json!([]));
-        assert_eq!(fit(&json!({}), &plain), NodeFit::Run);
+        assert_eq!(fit(&json!({}), &plain), NodeFit::ShouldRun);
         assert_eq!(
             fit(&json!({"nodeSelector": {"a": "c"}}), &plain),
-            NodeFit::Stop
+            NodeFit::MustNotRun
         );
-        assert_eq!(fit(&json!({"nodeName": "m"}), &plain), NodeFit::Stop);
+        assert_eq!(fit(&json!({"nodeName": "m"}), &plain), NodeFit::MustNotRun);
         let mut pod = json!({});
         assign_to_node(&mut pod, "m");
-        assert_eq!(fit(&pod["spec"], &plain), NodeFit::Stop);
+        assert_eq!(fit(&pod["spec"], &plain), NodeFit::MustNotRun);
         let tainted = |key: &str, effect: &str| node(json!([{"key": key, "effect": effect}]));
-        assert_eq!(fit(&json!({}), &tainted("k", NO_SCHEDULE)), NodeFit::Keep);
-        assert_eq!(fit(&json!({}), &tainted("k", NO_EXECUTE)), NodeFit::Stop);
+        assert_eq!(
+            fit(&json!({}), &tainted("k", NO_SCHEDULE)),
+            NodeFit::KeepExistingOnly
+        );
+        assert_eq!(
+            fit(&json!({}), &tainted("k", NO_EXECUTE)),
+            NodeFit::MustNotRun
+        );
         assert_eq!(
             fit(&json!({}), &tainted(UNREACHABLE, NO_EXECUTE)),
-            NodeFit::Run
+            NodeFit::ShouldRun
         );
         let network = tainted(NETWORK_UNAVAILABLE, NO_SCHEDULE);
-        assert_eq!(fit(&json!({}), &network), NodeFit::Keep);
-        assert_eq!(fit(&json!({"hostNetwork": true}), &network), NodeFit::Run);
+        assert_eq!(fit(&json!({}), &network), NodeFit::KeepExistingOnly);
+        assert_eq!(
+            fit(&json!({"hostNetwork": true}), &network),
+            NodeFit::ShouldRun
+        );
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::placement::{NodeFit, Placement, with_tolerations};
+use super::placement::{NodeFit, Placement, with_daemon_tolerations};
 use crate::controller_utils::scaled_value;
 use crate::views::{DaemonSet, DaemonSetStatus, NodeView, Pod};
 
@@ -22,9 +22,9 @@ pub struct ObservedDaemonSet<'a> {
     /// Uids of deleted pods that the informer still shows as running.
     pub expected_deletions: &'a HashSet<String>,
     /// The hash of the current template.
-    pub hash: &'a str,
+    pub template_hash: &'a str,
     /// Returns how long a failed pod on this node has to stay before it is replaced.
-    pub backoff: &'a dyn Fn(&str) -> Option<Duration>,
+    pub remaining_backoff: &'a dyn Fn(&str) -> Option<Duration>,
 }
 
 /// The writes for one DaemonSet.
@@ -44,23 +44,23 @@ struct Planner<'a> {
     set: &'a DaemonSet,
     observed: &'a ObservedDaemonSet<'a>,
     now: Timestamp,
-    fits: BTreeMap<&'a str, NodeFit>,
+    fit_by_node: BTreeMap<&'a str, NodeFit>,
     /// Pods by node, sorted: scheduled pods first, then the oldest.
-    pods: BTreeMap<&'a str, Vec<&'a Arc<Pod>>>,
+    pods_by_node: BTreeMap<&'a str, Vec<&'a Arc<Pod>>>,
     plan: DaemonSetPlan,
 }
 
 /// Plans the creation and deletion of pods. A rolling update continues when each node has its pod.
 pub fn plan(set: &DaemonSet, observed: &ObservedDaemonSet<'_>, now: Timestamp) -> DaemonSetPlan {
-    let placement = Placement::from_template(&with_tolerations(set.template()));
+    let placement = Placement::from_template(&with_daemon_tolerations(set.template()));
     let nodes = observed.nodes.iter();
     let fits = nodes.map(|n| (n.metadata.name.as_str(), placement.fit(n)));
     let mut planner = Planner {
         set,
         observed,
         now,
-        fits: fits.collect(),
-        pods: BTreeMap::new(),
+        fit_by_node: fits.collect(),
+        pods_by_node: BTreeMap::new(),
         plan: DaemonSetPlan::default(),
     };
     planner.group_pods();
@@ -73,7 +73,7 @@ pub fn plan(set: &DaemonSet, observed: &ObservedDaemonSet<'_>, now: Timestamp) -
     planner.plan
 }
 
-fn count(n: usize) -> i32 {
+fn saturating_i32(n: usize) -> i32 {
     i32::try_from(n).unwrap_or(i32::MAX)
 }
 
@@ -81,12 +81,15 @@ impl<'a> Planner<'a> {
     fn group_pods(&mut self) {
         for pod in self.observed.pods {
             // The kubelet or the pod garbage collector removes terminated pods that are being deleted.
-            let is_ending = pod.is_terminated() && self.is_deleting(pod);
-            if !is_ending && !pod.target_node.is_empty() {
-                self.pods.entry(&pod.target_node).or_default().push(pod);
+            let is_awaiting_removal = pod.is_terminated() && self.is_deleting(pod);
+            if !is_awaiting_removal && !pod.target_node.is_empty() {
+                self.pods_by_node
+                    .entry(&pod.target_node)
+                    .or_default()
+                    .push(pod);
             }
         }
-        for pods in self.pods.values_mut() {
+        for pods in self.pods_by_node.values_mut() {
             pods.sort_by_key(|p| {
                 let m = &p.metadata;
                 (p.node_name.is_empty(), &m.creation_timestamp, &m.name)
@@ -104,7 +107,7 @@ impl<'a> Planner<'a> {
 
     fn is_updated(&self, pod: &Pod) -> bool {
         let hash = pod.metadata.labels.get(REVISION_HASH);
-        hash.is_some_and(|h| h == self.observed.hash)
+        hash.is_some_and(|h| h == self.observed.template_hash)
     }
 
     fn is_rolling(&self) -> bool {
@@ -112,8 +115,8 @@ impl<'a> Planner<'a> {
     }
 
     /// The pods of a node that are not being deleted.
-    fn remaining_pods(&self, node: &str) -> Vec<&'a Arc<Pod>> {
-        let pods = self.pods.get(node).into_iter().flatten();
+    fn undeleted_pods(&self, node: &str) -> Vec<&'a Arc<Pod>> {
+        let pods = self.pods_by_node.get(node).into_iter().flatten();
         pods.filter(|p| !self.is_deleting(p)).copied().collect()
     }
 
@@ -123,9 +126,9 @@ impl<'a> Planner<'a> {
             collision_count: self.set.status.collision_count,
             ..DaemonSetStatus::default()
         };
-        for (node, fit) in &self.fits {
-            let oldest = self.pods.get(node).and_then(|pods| pods.first());
-            if *fit != NodeFit::Run {
+        for (node, fit) in &self.fit_by_node {
+            let oldest = self.pods_by_node.get(node).and_then(|pods| pods.first());
+            if *fit != NodeFit::ShouldRun {
                 status.number_misscheduled += i32::from(oldest.is_some());
                 continue;
             }
@@ -152,33 +155,38 @@ impl<'a> Planner<'a> {
 
     /// Creates missing pods. Deletes excess pods, terminated pods, and pods on nodes where they must not run.
     fn manage(&mut self) {
-        let fits: Vec<_> = self.fits.iter().map(|(node, fit)| (*node, *fit)).collect();
+        let fits: Vec<_> = self
+            .fit_by_node
+            .iter()
+            .map(|(node, fit)| (*node, *fit))
+            .collect();
         for (node, fit) in fits {
-            let pods = self.remaining_pods(node);
-            if fit == NodeFit::Stop {
+            let pods = self.undeleted_pods(node);
+            if fit == NodeFit::MustNotRun {
                 self.plan.delete.extend(pods.into_iter().cloned());
                 continue;
             }
-            if fit == NodeFit::Run && !self.pods.contains_key(node) {
+            if fit == NodeFit::ShouldRun && !self.pods_by_node.contains_key(node) {
                 self.plan.create.push(node.to_owned());
                 continue;
             }
             let (terminated, running): (Vec<_>, Vec<_>) =
                 pods.into_iter().partition(|p| p.is_terminated());
             for pod in terminated {
-                let backoff = (self.observed.backoff)(node).filter(|_| pod.phase == "Failed");
+                let backoff =
+                    (self.observed.remaining_backoff)(node).filter(|_| pod.phase == "Failed");
                 match backoff {
                     Some(delay) => self.requeue_after(delay),
                     None => self.plan.delete.push(pod.clone()),
                 }
             }
-            self.limit_pods(node, fit, &running);
+            self.keep_one_pod_per_node(node, fit, &running);
         }
         // The scheduler never assigns these pods, and the pod garbage collector only deletes assigned pods.
         let without_node = self
-            .pods
+            .pods_by_node
             .iter()
-            .filter(|(n, _)| !self.fits.contains_key(*n));
+            .filter(|(n, _)| !self.fit_by_node.contains_key(*n));
         let unassigned = without_node
             .flat_map(|(_, pods)| pods)
             .filter(|p| p.node_name.is_empty() && !self.is_deleting(p));
@@ -187,15 +195,15 @@ impl<'a> Planner<'a> {
     }
 
     /// Keeps one pod on a node, or an old and a new one during an update with surge.
-    fn limit_pods(&mut self, node: &str, fit: NodeFit, running: &[&Arc<Pod>]) {
+    fn keep_one_pod_per_node(&mut self, node: &str, fit: NodeFit, running: &[&Arc<Pod>]) {
         // Percentages are rounded up, so one node is enough to find out whether surge is enabled.
-        let (max_surge, _) = self.update_limits(1);
+        let (max_surge, _) = self.max_surge_and_unavailable(1);
         if max_surge == 0 {
             let excess = running.iter().skip(1).map(|p| (*p).clone());
             self.plan.delete.extend(excess);
             return;
         }
-        if running.is_empty() && fit == NodeFit::Run {
+        if running.is_empty() && fit == NodeFit::ShouldRun {
             self.plan.create.push(node.to_owned());
         }
         let (new, old): (Vec<&Arc<Pod>>, Vec<&Arc<Pod>>) =
@@ -211,7 +219,7 @@ impl<'a> Planner<'a> {
     }
 
     /// `maxSurge` and `maxUnavailable` for this number of nodes.
-    fn update_limits(&self, nodes: i32) -> (i32, i32) {
+    fn max_surge_and_unavailable(&self, nodes: i32) -> (i32, i32) {
         let rolling = self.set.spec.update_strategy.rolling_update.as_ref();
         let Some(rolling) = rolling.filter(|_| self.is_rolling()) else {
             return (0, 0);
@@ -225,33 +233,40 @@ impl<'a> Planner<'a> {
     }
 
     fn rolling_update(&mut self) {
-        let desired = self.fits.iter().filter(|(_, fit)| **fit == NodeFit::Run);
+        let desired = self
+            .fit_by_node
+            .iter()
+            .filter(|(_, fit)| **fit == NodeFit::ShouldRun);
         let desired: Vec<&str> = desired.map(|(node, _)| *node).collect();
-        let mut nodes: Vec<&str> = self.pods.keys().copied().collect();
-        nodes.extend(desired.iter().filter(|n| !self.pods.contains_key(**n)));
-        let desired = count(desired.len());
-        let (max_surge, max_unavailable) = self.update_limits(desired);
+        let mut nodes: Vec<&str> = self.pods_by_node.keys().copied().collect();
+        nodes.extend(
+            desired
+                .iter()
+                .filter(|n| !self.pods_by_node.contains_key(**n)),
+        );
+        let desired = saturating_i32(desired.len());
+        let (max_surge, max_unavailable) = self.max_surge_and_unavailable(desired);
         if max_surge == 0 {
-            self.update_in_place(&nodes, max_unavailable.max(1));
+            self.update_without_surge(&nodes, max_unavailable.max(1));
         } else {
             self.update_with_surge(&nodes, max_surge, desired);
         }
     }
 
     /// The new and the old pod of a node. There is at most one of each, because `manage` found no excess pods.
-    fn new_and_old(&self, node: &str) -> (Option<&'a Arc<Pod>>, Option<&'a Arc<Pod>>) {
+    fn new_and_old_pod(&self, node: &str) -> (Option<&'a Arc<Pod>>, Option<&'a Arc<Pod>>) {
         let (new, old): (Vec<_>, Vec<_>) = self
-            .remaining_pods(node)
+            .undeleted_pods(node)
             .into_iter()
             .partition(|p| self.is_updated(p));
         (new.first().copied(), old.first().copied())
     }
 
     /// Deletes old pods as far as `max_unavailable` allows. Old pods that are unavailable are always replaced.
-    fn update_in_place(&mut self, nodes: &[&str], max_unavailable: i32) {
+    fn update_without_surge(&mut self, nodes: &[&str], max_unavailable: i32) {
         let (mut unavailable, mut replaced, mut candidates) = (0, Vec::new(), Vec::new());
         for node in nodes {
-            match self.new_and_old(node) {
+            match self.new_and_old_pod(node) {
                 (Some(new), None) => unavailable += i32::from(!self.is_available(new)),
                 (None, Some(old)) if self.is_available(old) => candidates.push(old.clone()),
                 (None, Some(old)) => {
@@ -274,10 +289,10 @@ impl<'a> Planner<'a> {
         let (mut replaced, mut candidates) = (Vec::new(), Vec::new());
         let mut misplaced = Vec::new();
         for node in nodes {
-            let (new, old) = self.new_and_old(node);
+            let (new, old) = self.new_and_old_pod(node);
             let pod = old.or(new);
             available += i32::from(pod.is_some_and(|p| self.is_available(p)));
-            let is_desired = self.fits.get(node) == Some(&NodeFit::Run);
+            let is_desired = self.fit_by_node.get(node) == Some(&NodeFit::ShouldRun);
             match (new, old) {
                 (None, Some(old)) => match (is_desired, self.is_available(old)) {
                     (true, true) => candidates.push((*node).to_owned()),

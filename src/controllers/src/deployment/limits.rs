@@ -67,7 +67,7 @@ pub(super) fn new_replica_set_size(deployment: &Deployment, total: i32, new: i32
 /// How many of `to_add` pods (negative when scaling down) a ReplicaSet gets if the Deployment is scaled during a
 /// rollout, in proportion to its size (upstream's `GetReplicaSetProportion`). `added` pods were given to other
 /// ReplicaSets.
-pub(super) fn proportion(
+pub(super) fn replica_set_proportion(
     set: &ReplicaSet,
     deployment: &Deployment,
     to_add: i32,
@@ -77,7 +77,7 @@ pub(super) fn proportion(
         return 0;
     }
     let remaining = to_add - added;
-    let fraction = fraction(set, deployment);
+    let fraction = replica_set_fraction(set, deployment);
     if to_add > 0 {
         fraction.min(remaining)
     } else {
@@ -85,7 +85,7 @@ pub(super) fn proportion(
     }
 }
 
-fn fraction(set: &ReplicaSet, deployment: &Deployment) -> i32 {
+fn replica_set_fraction(set: &ReplicaSet, deployment: &Deployment) -> i32 {
     if deployment.replicas() == 0 {
         return -set.replicas();
     }
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn percentages_round_towards_progress() {
+    fn surge_is_rounded_up_and_unavailable_down() {
         for (replicas, surge, unavailable, want) in [
             (10, json!("25%"), json!("25%"), (3, 2)),
             (3, json!("25%"), json!("25%"), (1, 0)),
@@ -153,9 +153,13 @@ mod tests {
             )
             .expect("a set")
         };
-        assert_eq!(proportion(&set(7), &d, 10, 0), 7);
-        assert_eq!(proportion(&set(3), &d, 10, 7), 3);
-        assert_eq!(proportion(&set(3), &d, 10, 9), 1, "no more than is left");
-        assert_eq!(proportion(&set(0), &d, 10, 0), 0);
+        assert_eq!(replica_set_proportion(&set(7), &d, 10, 0), 7);
+        assert_eq!(replica_set_proportion(&set(3), &d, 10, 7), 3);
+        assert_eq!(
+            replica_set_proportion(&set(3), &d, 10, 9),
+            1,
+            "no more than is left"
+        );
+        assert_eq!(replica_set_proportion(&set(0), &d, 10, 0), 0);
     }
 }

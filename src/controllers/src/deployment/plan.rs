@@ -8,11 +8,12 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 use super::annotations::{DESIRED_REPLICAS, MAX_REPLICAS, REVISION, int_annotation};
-use super::limits::{max_replicas, new_replica_set_size, proportion, rolling_limits};
+use super::limits::{max_replicas, new_replica_set_size, replica_set_proportion, rolling_limits};
 use super::revision::{
-    age, find_new_replica_set, hash, missing_replica_set_annotations, replica_set_name, revision,
+    creation_order, find_new_replica_set, missing_replica_set_annotations, replica_set_name,
+    revision, template_hash,
 };
-use super::status::{self, PROGRESSING, condition};
+use super::status::{self, PROGRESSING, new_condition};
 use crate::conditions;
 use crate::views::{Deployment, DeploymentStatus, ReplicaSet};
 
@@ -63,23 +64,23 @@ pub struct DeploymentPlan {
 
 /// A Deployment with its ReplicaSets.
 struct Rollout<'a> {
-    d: &'a Deployment,
-    all: &'a [Arc<ReplicaSet>],
-    new: Option<Arc<ReplicaSet>>,
+    deployment: &'a Deployment,
+    all_sets: &'a [Arc<ReplicaSet>],
+    new_set: Option<Arc<ReplicaSet>>,
     /// The other ReplicaSets, the oldest first.
-    old: Vec<Arc<ReplicaSet>>,
+    old_sets: Vec<Arc<ReplicaSet>>,
     now: Timestamp,
     commands: Vec<Command>,
 }
 
 /// Plans the next step. `has_old_pods` gets the new ReplicaSet, and returns whether any other ReplicaSet has pods.
 pub fn plan(
-    d: &Deployment,
+    deployment: &Deployment,
     sets: &[Arc<ReplicaSet>],
     has_old_pods: impl Fn(Option<&ReplicaSet>) -> bool,
     now: Timestamp,
 ) -> DeploymentPlan {
-    let new = find_new_replica_set(d, sets).cloned();
+    let new = find_new_replica_set(deployment, sets).cloned();
     let mut old: Vec<_> = sets
         .iter()
         .filter(|s| {
@@ -88,43 +89,44 @@ pub fn plan(
         })
         .cloned()
         .collect();
-    old.sort_by_key(|s| age(s));
+    old.sort_by_key(|s| creation_order(s));
     let rollout = Rollout {
-        d,
-        all: sets,
-        new,
-        old,
+        deployment,
+        all_sets: sets,
+        new_set: new,
+        old_sets: old,
         now,
         commands: Vec::new(),
     };
-    if d.metadata.is_deleting() {
-        let new_status = status::calculate_status(d, sets, rollout.new.as_deref(), now);
-        return rollout.finish(new_status, None);
+    if deployment.metadata.is_deleting() {
+        let new_status =
+            status::calculate_status(deployment, sets, rollout.new_set.as_deref(), now);
+        return rollout.into_plan(new_status, None);
     }
-    if let Some(new_status) = rollout.pause_condition() {
-        return rollout.finish(new_status, None);
+    if let Some(new_status) = rollout.status_after_pause_change() {
+        return rollout.into_plan(new_status, None);
     }
-    if d.spec.paused || rollout.is_scaling_event() {
+    if deployment.spec.paused || rollout.is_scaling_event() {
         return rollout.scale();
     }
-    match d.spec.strategy.kind.as_str() {
+    match deployment.spec.strategy.kind.as_str() {
         "Recreate" => rollout.recreate(has_old_pods),
         _ => rollout.rolling_update(),
     }
 }
 
 impl Rollout<'_> {
-    fn total(&self) -> i32 {
-        let sizes = self.all.iter().map(|s| s.replicas());
+    fn total_replicas(&self) -> i32 {
+        let sizes = self.all_sets.iter().map(|s| s.replicas());
         sizes.fold(0, i32::saturating_add)
     }
 
-    fn finish(
+    fn into_plan(
         mut self,
         status: DeploymentStatus,
         requeue_after_seconds: Option<i64>,
     ) -> DeploymentPlan {
-        if status != self.d.status {
+        if status != self.deployment.status {
             self.commands.push(Command::SetStatus(status));
         }
         DeploymentPlan {
@@ -133,30 +135,34 @@ impl Rollout<'_> {
         }
     }
 
-    fn finish_rollout(self) -> DeploymentPlan {
-        let (new_status, remaining) =
-            status::rollout(self.d, self.all, self.new.as_deref(), self.now);
-        self.finish(new_status, remaining)
+    fn into_plan_with_rollout_status(self) -> DeploymentPlan {
+        let (new_status, remaining) = status::rollout_status(
+            self.deployment,
+            self.all_sets,
+            self.new_set.as_deref(),
+            self.now,
+        );
+        self.into_plan(new_status, remaining)
     }
 
     /// The status with the condition for a change of `paused`. While a Deployment is paused, the progress deadline does
     /// not count.
-    fn pause_condition(&self) -> Option<DeploymentStatus> {
-        status::deadline(self.d)?;
-        let current = conditions::find(&self.d.status.conditions, PROGRESSING);
+    fn status_after_pause_change(&self) -> Option<DeploymentStatus> {
+        status::progress_deadline_seconds(self.deployment)?;
+        let current = conditions::find(&self.deployment.status.conditions, PROGRESSING);
         if current.is_some_and(|c| c.reason == "ProgressDeadlineExceeded") {
             return None;
         }
         let says_paused = current.is_some_and(|c| c.reason == "DeploymentPaused");
-        let (reason, text) = match (self.d.spec.paused, says_paused) {
+        let (reason, text) = match (self.deployment.spec.paused, says_paused) {
             (true, false) => ("DeploymentPaused", "Deployment is paused"),
             (false, true) => ("DeploymentResumed", "Deployment is resumed"),
             _ => return None,
         };
-        let mut new_status = self.d.status.clone();
+        let mut new_status = self.deployment.status.clone();
         conditions::set(
             &mut new_status.conditions,
-            condition(PROGRESSING, "Unknown", reason, text.into(), self.now),
+            new_condition(PROGRESSING, "Unknown", reason, text.into(), self.now),
         );
         Some(new_status)
     }
@@ -164,22 +170,24 @@ impl Rollout<'_> {
     /// Whether `spec.replicas` has changed since the ReplicaSets were last scaled.
     fn is_scaling_event(&self) -> bool {
         let desired = |s: &&Arc<ReplicaSet>| int_annotation(&s.metadata, DESIRED_REPLICAS);
-        self.all
+        self.all_sets
             .iter()
             .filter(|s| s.replicas() > 0)
             .filter_map(|s| desired(&s))
-            .any(|n| n != i64::from(self.d.replicas()))
+            .any(|n| n != i64::from(self.deployment.replicas()))
     }
 
     /// Scales a ReplicaSet, and stores the size of the Deployment in its annotations. Returns false if nothing changes.
     fn scale_to(&mut self, set: &Arc<ReplicaSet>, replicas: i32) -> bool {
-        let max = max_replicas(self.d);
-        let annotations: BTreeMap<String, String> =
-            [(DESIRED_REPLICAS, self.d.replicas()), (MAX_REPLICAS, max)]
-                .into_iter()
-                .map(|(k, n)| (k.to_owned(), n.to_string()))
-                .filter(|(k, n)| set.metadata.annotations.get(k) != Some(n))
-                .collect();
+        let max = max_replicas(self.deployment);
+        let annotations: BTreeMap<String, String> = [
+            (DESIRED_REPLICAS, self.deployment.replicas()),
+            (MAX_REPLICAS, max),
+        ]
+        .into_iter()
+        .map(|(k, n)| (k.to_owned(), n.to_string()))
+        .filter(|(k, n)| set.metadata.annotations.get(k) != Some(n))
+        .collect();
         if set.replicas() == replicas && annotations.is_empty() {
             return false;
         }
@@ -194,16 +202,19 @@ impl Rollout<'_> {
     /// Updates annotations and revision of the new ReplicaSet, or creates it if `create` is set. Returns true if the ReplicaSet is written,
     /// which completes the step.
     fn sync_new_replica_set(&mut self, create: bool) -> bool {
-        let latest = self.old.iter().map(|s| revision(s)).max().unwrap_or(0);
+        let latest = self.old_sets.iter().map(|s| revision(s)).max().unwrap_or(0);
         let revision_number = latest + 1;
-        let Some(new) = self.new.clone() else {
+        let Some(new) = self.new_set.clone() else {
             if create {
-                self.create(revision_number);
+                self.create_new_replica_set(revision_number);
             }
             return create;
         };
-        let annotations = missing_replica_set_annotations(self.d, Some(&new), revision_number);
-        if !annotations.is_empty() || new.spec.min_ready_seconds != self.d.spec.min_ready_seconds {
+        let annotations =
+            missing_replica_set_annotations(self.deployment, Some(&new), revision_number);
+        if !annotations.is_empty()
+            || new.spec.min_ready_seconds != self.deployment.spec.min_ready_seconds
+        {
             self.commands.push(Command::SyncReplicaSet {
                 set: new,
                 annotations,
@@ -211,20 +222,27 @@ impl Rollout<'_> {
             return true;
         }
         let new_revision = revision(&new).to_string();
-        if self.d.metadata.annotations.get(REVISION) != Some(&new_revision) {
+        if self.deployment.metadata.annotations.get(REVISION) != Some(&new_revision) {
             self.commands.push(Command::SetRevision(new_revision));
         }
         false
     }
 
-    fn create(&mut self, revision_number: i64) {
-        let replicas = new_replica_set_size(self.d, self.total(), 0);
-        let max = max_replicas(self.d);
-        let mut annotations = missing_replica_set_annotations(self.d, None, revision_number);
-        annotations.insert(DESIRED_REPLICAS.into(), self.d.replicas().to_string());
+    fn create_new_replica_set(&mut self, revision_number: i64) {
+        let replicas = new_replica_set_size(self.deployment, self.total_replicas(), 0);
+        let max = max_replicas(self.deployment);
+        let mut annotations =
+            missing_replica_set_annotations(self.deployment, None, revision_number);
+        annotations.insert(
+            DESIRED_REPLICAS.into(),
+            self.deployment.replicas().to_string(),
+        );
         annotations.insert(MAX_REPLICAS.into(), max.to_string());
-        let hash = hash(&self.d.template(), self.d.status.collision_count);
-        let name = replica_set_name(&self.d.metadata.name, &hash);
+        let hash = template_hash(
+            &self.deployment.template(),
+            self.deployment.status.collision_count,
+        );
+        let name = replica_set_name(&self.deployment.metadata.name, &hash);
         self.commands.push(Command::CreateReplicaSet {
             hash,
             replicas,
@@ -232,12 +250,12 @@ impl Rollout<'_> {
         });
         self.commands
             .push(Command::SetRevision(revision_number.to_string()));
-        if status::deadline(self.d).is_some() {
-            let mut new_status = self.d.status.clone();
+        if status::progress_deadline_seconds(self.deployment).is_some() {
+            let mut new_status = self.deployment.status.clone();
             let text = format!("Created new replica set {name:?}");
             conditions::set(
                 &mut new_status.conditions,
-                condition(PROGRESSING, "True", "NewReplicaSetCreated", text, self.now),
+                new_condition(PROGRESSING, "True", "NewReplicaSetCreated", text, self.now),
             );
             self.commands.push(Command::SetStatus(new_status));
         }
@@ -251,45 +269,49 @@ impl Rollout<'_> {
             };
         }
         if self.reconcile_new_replica_set() || self.reconcile_old_replica_sets() {
-            return self.finish_rollout();
+            return self.into_plan_with_rollout_status();
         }
         self.clean_up_when_complete();
-        self.finish_rollout()
+        self.into_plan_with_rollout_status()
     }
 
     /// Scales the new ReplicaSet up as far as the surge allows, or down.
     fn reconcile_new_replica_set(&mut self) -> bool {
-        let Some(new) = self.new.clone() else {
+        let Some(new) = self.new_set.clone() else {
             return false;
         };
-        let desired = self.d.replicas();
+        let desired = self.deployment.replicas();
         if new.replicas() == desired {
             return false;
         }
         let replicas = if new.replicas() > desired {
             desired
         } else {
-            new_replica_set_size(self.d, self.total(), new.replicas())
+            new_replica_set_size(self.deployment, self.total_replicas(), new.replicas())
         };
         replicas != new.replicas() && self.scale_to(&new, replicas)
     }
 
     /// Scales old ReplicaSets down as far as availability allows, unavailable pods first.
     fn reconcile_old_replica_sets(&mut self) -> bool {
-        let Some(new) = self.new.clone() else {
+        let Some(new) = self.new_set.clone() else {
             return false;
         };
-        if self.old.iter().all(|s| s.replicas() == 0) {
+        if self.old_sets.iter().all(|s| s.replicas() == 0) {
             return false;
         }
-        let min_available = self.d.replicas() - rolling_limits(self.d).unavailable;
+        let min_available =
+            self.deployment.replicas() - rolling_limits(self.deployment).unavailable;
         let new_missing = new.replicas() - new.status.available_replicas;
-        let max_scaled_down = self.total() - min_available - new_missing;
+        let max_scaled_down = self.total_replicas() - min_available - new_missing;
         if max_scaled_down <= 0 {
             return false;
         }
-        let mut sizes: Vec<(Arc<ReplicaSet>, i32)> =
-            self.old.iter().map(|s| (s.clone(), s.replicas())).collect();
+        let mut sizes: Vec<(Arc<ReplicaSet>, i32)> = self
+            .old_sets
+            .iter()
+            .map(|s| (s.clone(), s.replicas()))
+            .collect();
         let mut remaining = max_scaled_down;
         for (set, size) in &mut sizes {
             let unhealthy = (*size - set.status.available_replicas)
@@ -301,7 +323,7 @@ impl Rollout<'_> {
         // The status of a ReplicaSet that was just scaled down still counts the pods that are about to be deleted.
         let staying_pods = |s: &Arc<ReplicaSet>| s.status.available_replicas.min(s.replicas());
         let available = self
-            .all
+            .all_sets
             .iter()
             .map(staying_pods)
             .fold(0, i32::saturating_add);
@@ -321,22 +343,22 @@ impl Rollout<'_> {
     }
 
     fn recreate(mut self, has_old_pods: impl Fn(Option<&ReplicaSet>) -> bool) -> DeploymentPlan {
-        if self.new.is_some() && self.sync_new_replica_set(/* create */ false) {
+        if self.new_set.is_some() && self.sync_new_replica_set(/* create */ false) {
             return DeploymentPlan {
                 commands: self.commands,
                 requeue_after_seconds: None,
             };
         }
         let mut scaled = false;
-        for set in self.old.clone() {
+        for set in self.old_sets.clone() {
             if set.replicas() != 0 {
                 scaled |= self.scale_to(&set, 0);
             }
         }
-        if scaled || has_old_pods(self.new.as_deref()) {
-            return self.finish_rollout();
+        if scaled || has_old_pods(self.new_set.as_deref()) {
+            return self.into_plan_with_rollout_status();
         }
-        if self.new.is_none() {
+        if self.new_set.is_none() {
             self.sync_new_replica_set(/* create */ true);
             return DeploymentPlan {
                 commands: self.commands,
@@ -346,7 +368,7 @@ impl Rollout<'_> {
         if !self.reconcile_new_replica_set() {
             self.clean_up_when_complete();
         }
-        self.finish_rollout()
+        self.into_plan_with_rollout_status()
     }
 
     /// Applies a change of `spec.replicas`, also during a rollout. A paused Deployment is only scaled.
@@ -358,26 +380,31 @@ impl Rollout<'_> {
             };
         }
         self.scale_proportionally();
-        if self.d.spec.paused {
+        if self.deployment.spec.paused {
             self.clean_up_history();
         }
-        let new_status = status::calculate_status(self.d, self.all, self.new.as_deref(), self.now);
-        self.finish(new_status, None)
+        let new_status = status::calculate_status(
+            self.deployment,
+            self.all_sets,
+            self.new_set.as_deref(),
+            self.now,
+        );
+        self.into_plan(new_status, None)
     }
 
     fn scale_proportionally(&mut self) {
-        let (d, desired) = (self.d, self.d.replicas());
+        let (deployment, desired) = (self.deployment, self.deployment.replicas());
         let active: Vec<_> = self
-            .all
+            .all_sets
             .iter()
             .filter(|s| s.replicas() > 0)
             .cloned()
             .collect();
         let single_set = match active.as_slice() {
             [] => self
-                .new
+                .new_set
                 .clone()
-                .or_else(|| self.old.iter().max_by_key(|s| revision(s)).cloned()),
+                .or_else(|| self.old_sets.iter().max_by_key(|s| revision(s)).cloned()),
             [active_set] => Some(active_set.clone()),
             _ => None,
         };
@@ -385,36 +412,41 @@ impl Rollout<'_> {
             self.scale_to(&single_set, desired);
             return;
         }
-        if let Some(new) = &self.new {
+        if let Some(new) = &self.new_set {
             let saturated = new.replicas() == desired
                 && int_annotation(&new.metadata, DESIRED_REPLICAS) == Some(i64::from(desired))
                 && new.status.available_replicas == desired;
             if saturated {
-                for set in self.old.clone().iter().filter(|s| s.replicas() > 0) {
+                for set in self.old_sets.clone().iter().filter(|s| s.replicas() > 0) {
                     self.scale_to(set, 0);
                 }
                 return;
             }
         }
-        if d.spec.strategy.kind == "Recreate" {
+        if deployment.spec.strategy.kind == "Recreate" {
             return;
         }
         let allowed = if desired > 0 {
-            desired.saturating_add(rolling_limits(d).surge)
+            desired.saturating_add(rolling_limits(deployment).surge)
         } else {
             0
         };
-        let to_add = allowed - self.total();
+        let to_add = allowed - self.total_replicas();
         let mut sorted = active;
         if to_add > 0 {
-            sorted.sort_by_key(|s| (std::cmp::Reverse(s.replicas()), std::cmp::Reverse(age(s))));
+            sorted.sort_by_key(|s| {
+                (
+                    std::cmp::Reverse(s.replicas()),
+                    std::cmp::Reverse(creation_order(s)),
+                )
+            });
         } else {
-            sorted.sort_by_key(|s| (std::cmp::Reverse(s.replicas()), age(s)));
+            sorted.sort_by_key(|s| (std::cmp::Reverse(s.replicas()), creation_order(s)));
         }
         let mut added = 0;
         let mut sizes = Vec::new();
         for set in &sorted {
-            let n = proportion(set, d, to_add, added);
+            let n = replica_set_proportion(set, deployment, to_add, added);
             sizes.push(set.replicas() + n);
             added += n;
         }
@@ -428,8 +460,13 @@ impl Rollout<'_> {
     }
 
     fn clean_up_when_complete(&mut self) {
-        let new_status = status::calculate_status(self.d, self.all, self.new.as_deref(), self.now);
-        if status::is_complete(self.d, &new_status) {
+        let new_status = status::calculate_status(
+            self.deployment,
+            self.all_sets,
+            self.new_set.as_deref(),
+            self.now,
+        );
+        if status::is_complete(self.deployment, &new_status) {
             self.clean_up_history();
         }
     }
@@ -437,7 +474,7 @@ impl Rollout<'_> {
     /// Deletes the oldest revisions beyond `revisionHistoryLimit`.
     fn clean_up_history(&mut self) {
         let Some(limit) = self
-            .d
+            .deployment
             .spec
             .revision_history_limit
             .filter(|l| *l != i32::MAX)
@@ -445,7 +482,7 @@ impl Rollout<'_> {
             return;
         };
         let mut old: Vec<_> = self
-            .old
+            .old_sets
             .iter()
             .filter(|s| !s.metadata.is_deleting())
             .cloned()
@@ -453,7 +490,7 @@ impl Rollout<'_> {
         let excess = old
             .len()
             .saturating_sub(usize::try_from(limit).unwrap_or(0));
-        old.sort_by_key(|s| (revision(s), age(s)));
+        old.sort_by_key(|s| (revision(s), creation_order(s)));
         for set in old.into_iter().take(excess) {
             let idle = set.replicas() == 0 && set.status.replicas == 0;
             if idle && set.metadata.generation <= set.status.observed_generation {

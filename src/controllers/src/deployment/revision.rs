@@ -18,7 +18,7 @@ const NAME_BYTES_MAX: usize = 253;
 /// The label that distinguishes the pods of a Deployment's ReplicaSets.
 pub(super) const POD_TEMPLATE_HASH: &str = "pod-template-hash";
 /// Annotations of a Deployment that are not copied to its ReplicaSets.
-const NOT_COPIED: [&str; 6] = [
+const ANNOTATIONS_NOT_COPIED: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     REVISION_HISTORY,
@@ -37,17 +37,17 @@ pub(super) fn find_new_replica_set<'a>(
     deployment: &Deployment,
     sets: &'a [Arc<ReplicaSet>],
 ) -> Option<&'a Arc<ReplicaSet>> {
-    let template = comparable(deployment.template());
+    let template = normalize_template(deployment.template());
     let mut matching: Vec<_> = sets
         .iter()
-        .filter(|s| comparable(s.template()) == template)
+        .filter(|s| normalize_template(s.template()) == template)
         .collect();
-    matching.sort_by_key(|s| age(s));
+    matching.sort_by_key(|s| creation_order(s));
     matching.into_iter().next()
 }
 
 /// The sort key of ReplicaSets, the oldest first.
-pub(super) fn age(set: &ReplicaSet) -> (String, String) {
+pub(super) fn creation_order(set: &ReplicaSet) -> (String, String) {
     (
         set.metadata.creation_timestamp.clone().unwrap_or_default(),
         set.metadata.name.clone(),
@@ -55,11 +55,11 @@ pub(super) fn age(set: &ReplicaSet) -> (String, String) {
 }
 
 /// A template in the form in which two are compared: without the hash label and without empty values.
-fn comparable(mut template: Value) -> Value {
+fn normalize_template(mut template: Value) -> Value {
     if let Some(labels) = template["metadata"]["labels"].as_object_mut() {
         labels.remove(POD_TEMPLATE_HASH);
     }
-    strip(&mut template);
+    remove_empty_values(&mut template);
     if let Some(m) = template["metadata"].as_object_mut() {
         m.retain(|_, v| v.as_object().is_none_or(|o| !o.is_empty()));
     }
@@ -67,20 +67,23 @@ fn comparable(mut template: Value) -> Value {
 }
 
 /// Removes nulls and empty lists, which are equivalent to missing fields.
-fn strip(v: &mut Value) {
+fn remove_empty_values(v: &mut Value) {
     match v {
         Value::Object(m) => {
-            m.values_mut().for_each(strip);
+            m.values_mut().for_each(remove_empty_values);
             m.retain(|_, v| !v.is_null() && v.as_array().is_none_or(|a| !a.is_empty()));
         }
-        Value::Array(a) => a.iter_mut().for_each(strip),
+        Value::Array(a) => a.iter_mut().for_each(remove_empty_values),
         _ => {}
     }
 }
 
 /// The hash in the name of a template's ReplicaSet.
-pub(super) fn hash(template: &Value, collision_count: Option<i32>) -> String {
-    safe_hash(&comparable(template.clone()).to_string(), collision_count)
+pub(super) fn template_hash(template: &Value, collision_count: Option<i32>) -> String {
+    safe_hash(
+        &normalize_template(template.clone()).to_string(),
+        collision_count,
+    )
 }
 
 /// The name of the ReplicaSet with this hash. A long name of the Deployment is shortened (upstream's `generateReplicaSetName`).
@@ -97,11 +100,9 @@ pub(super) fn missing_replica_set_annotations(
 ) -> BTreeMap<String, String> {
     let empty = BTreeMap::new();
     let current = set.map_or(&empty, |s| &s.metadata.annotations);
-    let copied = deployment
-        .metadata
-        .annotations
-        .iter()
-        .filter(|(k, v)| !NOT_COPIED.contains(&k.as_str()) && current.get(*k) != Some(*v));
+    let copied = deployment.metadata.annotations.iter().filter(|(k, v)| {
+        !ANNOTATIONS_NOT_COPIED.contains(&k.as_str()) && current.get(*k) != Some(*v)
+    });
     let mut missing: BTreeMap<String, String> =
         copied.map(|(k, v)| (k.clone(), v.clone())).collect();
     let previous = set.map_or(0, revision);
@@ -110,14 +111,14 @@ pub(super) fn missing_replica_set_annotations(
         if set.is_some_and(|s| s.metadata.annotations.contains_key(REVISION)) {
             missing.insert(
                 REVISION_HISTORY.into(),
-                with_history(current.get(REVISION_HISTORY), previous),
+                append_to_history(current.get(REVISION_HISTORY), previous),
             );
         }
     }
     missing
 }
 
-fn with_history(history: Option<&String>, revision: i64) -> String {
+fn append_to_history(history: Option<&String>, revision: i64) -> String {
     let mut list: Vec<String> = history
         .map(|h| {
             h.split(',')
@@ -146,13 +147,13 @@ mod tests {
         let a = json!({"metadata": {"labels": {"app": "x", POD_TEMPLATE_HASH: "h"}, "creationTimestamp": null},
                        "spec": {"volumes": [{"emptyDir": {}}], "tolerations": []}});
         let b = json!({"metadata": {"labels": {"app": "x"}, "annotations": {}}, "spec": {"volumes": [{"emptyDir": {}}]}});
-        assert_eq!(comparable(a.clone()), comparable(b.clone()));
-        assert_eq!(hash(&a, None), hash(&b, None));
-        assert_ne!(hash(&a, None), hash(&a, Some(1)));
-        assert_ne!(hash(&a, None), hash(&json!({}), None));
+        assert_eq!(normalize_template(a.clone()), normalize_template(b.clone()));
+        assert_eq!(template_hash(&a, None), template_hash(&b, None));
+        assert_ne!(template_hash(&a, None), template_hash(&a, Some(1)));
+        assert_ne!(template_hash(&a, None), template_hash(&json!({}), None));
         assert_ne!(
-            comparable(json!({"spec": {"volumes": [{}]}})),
-            comparable(b)
+            normalize_template(json!({"spec": {"volumes": [{}]}})),
+            normalize_template(b)
         );
     }
 

@@ -12,11 +12,11 @@ use crate::views::{Condition, Deployment, DeploymentStatus, ReplicaSet};
 pub(super) const AVAILABLE: &str = "Available";
 pub(super) const PROGRESSING: &str = "Progressing";
 pub(super) const REPLICA_FAILURE: &str = "ReplicaFailure";
-const COMPLETE: &str = "NewReplicaSetAvailable";
-const TIMED_OUT: &str = "ProgressDeadlineExceeded";
+const REASON_COMPLETE: &str = "NewReplicaSetAvailable";
+const REASON_TIMED_OUT: &str = "ProgressDeadlineExceeded";
 
 /// A new condition.
-pub(super) fn condition(
+pub(super) fn new_condition(
     kind: &str,
     status: &str,
     reason: &str,
@@ -36,7 +36,7 @@ pub(super) fn condition(
 }
 
 /// The progress deadline in seconds. `None` if it is unset or `i32::MAX`, which means no deadline.
-pub(super) fn deadline(deployment: &Deployment) -> Option<i32> {
+pub(super) fn progress_deadline_seconds(deployment: &Deployment) -> Option<i32> {
     deployment
         .spec
         .progress_deadline_seconds
@@ -73,7 +73,7 @@ pub(super) fn calculate_status(
     };
     conditions::set(
         &mut conditions,
-        condition(AVAILABLE, status, reason, text.into(), now),
+        new_condition(AVAILABLE, status, reason, text.into(), now),
     );
     DeploymentStatus {
         observed_generation: deployment.metadata.generation,
@@ -104,12 +104,16 @@ fn has_progressed(old: &DeploymentStatus, new: &DeploymentStatus) -> bool {
 }
 
 /// Seconds until the progress deadline, negative after it. `None` if the rollout is complete or has no deadline.
-fn seconds_left(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp) -> Option<i64> {
+fn seconds_until_deadline(
+    deployment: &Deployment,
+    status: &DeploymentStatus,
+    now: Timestamp,
+) -> Option<i64> {
     let (deadline, progress) = (
-        deadline(deployment)?,
+        progress_deadline_seconds(deployment)?,
         conditions::find(&status.conditions, PROGRESSING)?,
     );
-    if progress.reason == COMPLETE
+    if progress.reason == REASON_COMPLETE
         || progress.status != "True" && progress.reason != "DeploymentResumed"
     {
         return None;
@@ -119,31 +123,33 @@ fn seconds_left(deployment: &Deployment, status: &DeploymentStatus, now: Timesta
 }
 
 /// The status during a rollout, and the seconds until the progress deadline has to be checked.
-pub(super) fn rollout(
+pub(super) fn rollout_status(
     deployment: &Deployment,
     sets: &[Arc<ReplicaSet>],
     new: Option<&ReplicaSet>,
     now: Timestamp,
 ) -> (DeploymentStatus, Option<i64>) {
-    let mut s = calculate_status(deployment, sets, new, now);
+    let mut status = calculate_status(deployment, sets, new, now);
     let subject = new.map_or_else(
         || format!("Deployment {:?}", deployment.metadata.name),
         |n| format!("ReplicaSet {:?}", n.metadata.name),
     );
     let current = conditions::find(&deployment.status.conditions, PROGRESSING).cloned();
-    let was_complete =
-        s.replicas == s.updated_replicas && current.as_ref().is_some_and(|c| c.reason == COMPLETE);
-    if deadline(deployment).is_none() {
-        conditions::remove(&mut s.conditions, PROGRESSING);
+    let was_complete = status.replicas == status.updated_replicas
+        && current
+            .as_ref()
+            .is_some_and(|c| c.reason == REASON_COMPLETE);
+    if progress_deadline_seconds(deployment).is_none() {
+        conditions::remove(&mut status.conditions, PROGRESSING);
     } else if !was_complete {
-        if is_complete(deployment, &s) {
+        if is_complete(deployment, &status) {
             let text = format!("{subject} has successfully progressed.");
             conditions::set(
-                &mut s.conditions,
-                condition(PROGRESSING, "True", COMPLETE, text, now),
+                &mut status.conditions,
+                new_condition(PROGRESSING, "True", REASON_COMPLETE, text, now),
             );
-        } else if has_progressed(&deployment.status, &s) {
-            let mut c = condition(
+        } else if has_progressed(&deployment.status, &status) {
+            let mut c = new_condition(
                 PROGRESSING,
                 "True",
                 "ReplicaSetUpdated",
@@ -154,33 +160,35 @@ pub(super) fn rollout(
             if let Some(old) = current.filter(|o| o.status == "True") {
                 c.last_transition_time = old.last_transition_time;
             }
-            conditions::remove(&mut s.conditions, PROGRESSING);
-            s.conditions.push(c);
-        } else if seconds_left(deployment, &s, now).is_some_and(|remaining| remaining < 0) {
+            conditions::remove(&mut status.conditions, PROGRESSING);
+            status.conditions.push(c);
+        } else if seconds_until_deadline(deployment, &status, now)
+            .is_some_and(|remaining| remaining < 0)
+        {
             let text = format!("{subject} has timed out progressing.");
             conditions::set(
-                &mut s.conditions,
-                condition(PROGRESSING, "False", TIMED_OUT, text, now),
+                &mut status.conditions,
+                new_condition(PROGRESSING, "False", REASON_TIMED_OUT, text, now),
             );
         }
     }
     let failure = new
         .into_iter()
         .chain(sets.iter().map(|set| &**set))
-        .find_map(|s| conditions::find(&s.status.conditions, REPLICA_FAILURE).cloned());
+        .find_map(|status| conditions::find(&status.status.conditions, REPLICA_FAILURE).cloned());
     match failure {
         Some(c) => {
-            let c = condition(REPLICA_FAILURE, &c.status, &c.reason, c.message, now);
-            conditions::set(&mut s.conditions, c);
+            let c = new_condition(REPLICA_FAILURE, &c.status, &c.reason, c.message, now);
+            conditions::set(&mut status.conditions, c);
         }
-        None => conditions::remove(&mut s.conditions, REPLICA_FAILURE),
+        None => conditions::remove(&mut status.conditions, REPLICA_FAILURE),
     }
-    let remaining = if is_complete(deployment, &s) {
+    let remaining = if is_complete(deployment, &status) {
         None
     } else {
-        seconds_left(deployment, &s, now)
+        seconds_until_deadline(deployment, &status, now)
     };
-    (s, remaining.map(|l| l.max(0) + 1))
+    (status, remaining.map(|l| l.max(0) + 1))
 }
 
 #[cfg(test)]
@@ -198,7 +206,7 @@ mod tests {
         .expect("a deployment")
     }
 
-    fn set(replicas: i32, available: i32) -> Arc<ReplicaSet> {
+    fn replica_set(replicas: i32, available: i32) -> Arc<ReplicaSet> {
         let status = json!({"replicas": replicas, "readyReplicas": available, "availableReplicas": available});
         let v =
             json!({"metadata": {"name": "d-1"}, "spec": {"replicas": replicas}, "status": status});
@@ -217,48 +225,64 @@ mod tests {
     #[test]
     fn a_rollout_progresses_and_completes() {
         let d = deployment(&json!({}));
-        let (one, left) = rollout(&d, &[set(2, 1)], Some(&set(2, 1)), at(100));
+        let (one, seconds_to_deadline) =
+            rollout_status(&d, &[replica_set(2, 1)], Some(&replica_set(2, 1)), at(100));
         assert_eq!(
             progress(&one),
             ("ReplicaSetUpdated", "ReplicaSet \"d-1\" is progressing.")
         );
-        assert_eq!((one.unavailable_replicas, left), (1, Some(61)));
+        assert_eq!(
+            (one.unavailable_replicas, seconds_to_deadline),
+            (1, Some(61))
+        );
         assert_eq!(
             conditions::find(&one.conditions, AVAILABLE).map(|c| c.status.as_str()),
             Some("False")
         );
         let mut d = d;
         d.status = one;
-        let (two, left) = rollout(&d, &[set(2, 2)], Some(&set(2, 2)), at(110));
+        let (two, seconds_to_deadline) =
+            rollout_status(&d, &[replica_set(2, 2)], Some(&replica_set(2, 2)), at(110));
         assert_eq!(
             progress(&two),
-            (COMPLETE, "ReplicaSet \"d-1\" has successfully progressed.")
+            (
+                REASON_COMPLETE,
+                "ReplicaSet \"d-1\" has successfully progressed."
+            )
         );
-        assert_eq!((left, two.observed_generation), (None, 2));
+        assert_eq!((seconds_to_deadline, two.observed_generation), (None, 2));
     }
 
     #[test]
     fn a_rollout_without_progress_times_out() {
         let mut d = deployment(&json!({}));
-        d.status = rollout(&d, &[set(2, 1)], Some(&set(2, 1)), at(100)).0;
-        let (still, left) = rollout(&d, &[set(2, 1)], Some(&set(2, 1)), at(130));
-        assert_eq!((progress(&still).0, left), ("ReplicaSetUpdated", Some(31)));
-        let (late, left) = rollout(&d, &[set(2, 1)], Some(&set(2, 1)), at(161));
-        assert_eq!((progress(&late).0, left), (TIMED_OUT, None));
+        d.status = rollout_status(&d, &[replica_set(2, 1)], Some(&replica_set(2, 1)), at(100)).0;
+        let (still, seconds_to_deadline) =
+            rollout_status(&d, &[replica_set(2, 1)], Some(&replica_set(2, 1)), at(130));
+        assert_eq!(
+            (progress(&still).0, seconds_to_deadline),
+            ("ReplicaSetUpdated", Some(31))
+        );
+        let (late, seconds_to_deadline) =
+            rollout_status(&d, &[replica_set(2, 1)], Some(&replica_set(2, 1)), at(161));
+        assert_eq!(
+            (progress(&late).0, seconds_to_deadline),
+            (REASON_TIMED_OUT, None)
+        );
     }
 
     #[test]
     fn the_failure_of_a_replica_set_is_shown_by_the_deployment() {
         let d = deployment(&json!({}));
-        let mut failing = (*set(2, 0)).clone();
-        failing.status.conditions = vec![condition(
+        let mut failing = (*replica_set(2, 0)).clone();
+        failing.status.conditions = vec![new_condition(
             REPLICA_FAILURE,
             "True",
             "FailedCreate",
             "no".into(),
             at(1),
         )];
-        let (s, _) = rollout(&d, &[Arc::new(failing)], None, at(100));
+        let (s, _) = rollout_status(&d, &[Arc::new(failing)], None, at(100));
         assert_eq!(
             conditions::find(&s.conditions, REPLICA_FAILURE).map(|c| c.reason.as_str()),
             Some("FailedCreate")

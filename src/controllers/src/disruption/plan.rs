@@ -29,7 +29,7 @@ pub(super) struct DisruptionPlan {
 
 /// Whether the budget needs the expected number of pods from their controllers: for `maxUnavailable` and for
 /// percentages.
-pub(super) fn needs_scale(budget: &PodDisruptionBudget) -> bool {
+pub(super) fn needs_controller_scale(budget: &PodDisruptionBudget) -> bool {
     let spec = &budget.spec;
     spec.max_unavailable.is_some() || spec.min_available.as_ref().is_some_and(Value::is_string)
 }
@@ -51,7 +51,7 @@ pub(super) fn plan(
             status["disruptionsAllowed"] = 0.into();
             disruption::set_condition(&mut status, Some(&why), now);
             return DisruptionPlan {
-                patch: changes(&budget.status, status),
+                patch: status_patch(&budget.status, status),
                 ..DisruptionPlan::default()
             };
         }
@@ -64,9 +64,9 @@ pub(super) fn plan(
         let since = get(&budget.status, &["disruptedPods", name]).and_then(Value::as_str);
         let time = since.and_then(|s| s.parse::<Timestamp>().ok());
         match since.zip(time.and_then(|t| t.checked_add(DELETION_TIMEOUT).ok())) {
-            Some((since, due)) if due >= now => {
+            Some((since, deletion_deadline)) if deletion_deadline >= now => {
                 disrupted.insert(name, since);
-                let remaining = due.duration_since(now).unsigned_abs();
+                let remaining = deletion_deadline.duration_since(now).unsigned_abs();
                 // One second later the timeout has passed for certain.
                 let remaining = remaining + Duration::from_secs(1);
                 result.requeue_after =
@@ -102,12 +102,12 @@ pub(super) fn plan(
     status["observedGeneration"] = budget.metadata.generation.into();
     status["disruptedPods"] = json!(disrupted);
     disruption::set_condition(&mut status, None, now);
-    result.patch = changes(&budget.status, status);
+    result.patch = status_patch(&budget.status, status);
     result
 }
 
 /// The merge patch between two statuses, if they differ.
-fn changes(old: &Value, mut new: Value) -> Option<Value> {
+fn status_patch(old: &Value, mut new: Value) -> Option<Value> {
     let empty = serde_json::Map::new();
     let before = get(old, &["disruptedPods"]).and_then(Value::as_object);
     let before = before.unwrap_or(&empty);
@@ -168,23 +168,29 @@ mod tests {
 
     #[test]
     fn healthy_pods_beyond_the_desired_number_may_be_disrupted() {
-        let two = [true, true, false];
-        assert_eq!(counts(&json!({"minAvailable": 1}), &two, 3), [3, 1, 2, 1]);
+        let two_of_three_ready = [true, true, false];
         assert_eq!(
-            counts(&json!({"minAvailable": "50%"}), &two, 3),
+            counts(&json!({"minAvailable": 1}), &two_of_three_ready, 3),
+            [3, 1, 2, 1]
+        );
+        assert_eq!(
+            counts(&json!({"minAvailable": "50%"}), &two_of_three_ready, 3),
             [3, 2, 2, 0]
         );
-        assert_eq!(counts(&json!({"maxUnavailable": 1}), &two, 3), [3, 2, 2, 0]);
         assert_eq!(
-            counts(&json!({"maxUnavailable": "100%"}), &two, 3),
+            counts(&json!({"maxUnavailable": 1}), &two_of_three_ready, 3),
+            [3, 2, 2, 0]
+        );
+        assert_eq!(
+            counts(&json!({"maxUnavailable": "100%"}), &two_of_three_ready, 3),
             [3, 0, 2, 2]
         );
         assert_eq!(counts(&json!({"minAvailable": 0}), &[], 0), [0, 0, 0, 0]);
-        assert!(needs_scale(&budget(
+        assert!(needs_controller_scale(&budget(
             &json!({"minAvailable": "1%"}),
             &json!({})
         )));
-        assert!(!needs_scale(&budget(
+        assert!(!needs_controller_scale(&budget(
             &json!({"minAvailable": 1}),
             &json!({})
         )));

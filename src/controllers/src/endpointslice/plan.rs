@@ -20,10 +20,10 @@ pub const SLICE_ENDPOINTS_MAX: usize = 100;
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
 
 /// The address family and ports, which all endpoints of a slice share.
-type Group = (String, Vec<EndpointPort>);
+type SliceGroup = (String, Vec<EndpointPort>);
 
 /// The endpoints of a Service by address family and ports, and then by pod uid.
-pub type DesiredEndpoints = BTreeMap<Group, BTreeMap<String, Endpoint>>;
+pub type DesiredEndpoints = BTreeMap<SliceGroup, BTreeMap<String, Endpoint>>;
 
 /// A write of an EndpointSlice.
 #[derive(Clone, Debug)]
@@ -86,7 +86,7 @@ pub fn plan(
     desired: &DesiredEndpoints,
     slices: &[Arc<EndpointSlice>],
 ) -> Vec<Command> {
-    let mut current: BTreeMap<Group, Vec<Arc<EndpointSlice>>> = BTreeMap::new();
+    let mut current: BTreeMap<SliceGroup, Vec<Arc<EndpointSlice>>> = BTreeMap::new();
     for s in slices {
         let mut ports = s.ports.clone();
         ports.sort();
@@ -110,13 +110,13 @@ pub fn plan(
 }
 
 /// The uid of the pod of an endpoint, or empty.
-pub(super) fn uid_of(e: &Endpoint) -> &str {
+pub(super) fn pod_uid(e: &Endpoint) -> &str {
     e.target_ref.as_ref().map_or("", |t| t.uid.as_str())
 }
 
 fn plan_group(
     service: &Service,
-    group: &Group,
+    group: &SliceGroup,
     desired: &BTreeMap<String, Endpoint>,
     slices: &[Arc<EndpointSlice>],
     commands: &mut Vec<Command>,
@@ -125,9 +125,9 @@ fn plan_group(
     // The endpoints that each slice keeps, and whether the slice has to be written.
     let mut planned: Vec<(Arc<EndpointSlice>, Vec<Endpoint>, bool)> = Vec::new();
     for s in slices {
-        let (mut endpoints, mut changed) = (Vec::new(), !has_labels(service, s));
+        let (mut endpoints, mut changed) = (Vec::new(), !has_current_labels(service, s));
         for e in &s.endpoints {
-            match remaining.remove(uid_of(e)) {
+            match remaining.remove(pod_uid(e)) {
                 Some(new) => {
                     changed |= new != *e;
                     endpoints.push(new);
@@ -179,7 +179,7 @@ fn plan_group(
 }
 
 /// The labels of a Service's slices: the Service's labels, the Service's name and the managing controller.
-pub fn labels(service: &Service) -> BTreeMap<String, String> {
+pub fn slice_labels(service: &Service) -> BTreeMap<String, String> {
     let mut out = service.metadata.labels.clone();
     out.remove(HEADLESS_SERVICE_LABEL);
     if service.is_headless() {
@@ -190,8 +190,8 @@ pub fn labels(service: &Service) -> BTreeMap<String, String> {
     out
 }
 
-fn has_labels(service: &Service, slice: &EndpointSlice) -> bool {
-    labels(service) == slice.metadata.labels
+fn has_current_labels(service: &Service, slice: &EndpointSlice) -> bool {
+    slice_labels(service) == slice.metadata.labels
 }
 
 /// The address families that a Service has slices for.
@@ -317,7 +317,7 @@ fn hints(service: &Service, node: Option<&String>, zone: Option<&String>) -> Opt
 }
 
 /// The zone of a node, from its labels.
-pub fn zone(node: &NodeView) -> Option<String> {
+pub fn node_zone(node: &NodeView) -> Option<String> {
     node.metadata.labels.get(ZONE_LABEL).cloned()
 }
 
@@ -411,7 +411,7 @@ mod tests {
                         ..EndpointSlice::default()
                     };
                     s.metadata.name = format!("svc-{serial}");
-                    s.metadata.labels = labels(service);
+                    s.metadata.labels = slice_labels(service);
                     slices.push(Arc::new(s));
                 }
                 Command::Update { slice, endpoints } => {
@@ -421,7 +421,7 @@ mod tests {
                         .expect("it exists");
                     let mut s = (*slices[at]).clone();
                     s.endpoints = endpoints;
-                    s.metadata.labels = labels(service);
+                    s.metadata.labels = slice_labels(service);
                     slices[at] = Arc::new(s);
                 }
                 Command::Delete(slice) => slices.retain(|s| s.metadata.name != slice.metadata.name),
@@ -429,7 +429,7 @@ mod tests {
         }
     }
 
-    fn settled(service: &Service, pods: &[Arc<Pod>]) -> Vec<Arc<EndpointSlice>> {
+    fn converged_slices(service: &Service, pods: &[Arc<Pod>]) -> Vec<Arc<EndpointSlice>> {
         let (mut slices, mut serial) = (Vec::new(), 0);
         let commands = plan(
             service,
@@ -458,7 +458,7 @@ mod tests {
             pod(2, |p| p.ready = false),
             pod(3, |p| p.metadata.deletion_timestamp = Some("t".into())),
         ];
-        let slices = settled(&service(&json!({})), &pods);
+        let slices = converged_slices(&service(&json!({})), &pods);
         assert_eq!(slices.len(), 1);
         let s = &slices[0];
         assert_eq!(
@@ -496,12 +496,12 @@ mod tests {
             ),
             (Some("z1"), Some("n1"))
         );
-        let all = settled(&service(&json!({"publishNotReadyAddresses": true})), &pods);
+        let all = converged_slices(&service(&json!({"publishNotReadyAddresses": true})), &pods);
         assert!(all[0].endpoints.iter().all(|e| e.conditions.ready == yes));
     }
 
     #[test]
-    fn the_traffic_distribution_is_hints_for_ready_endpoints() {
+    fn traffic_distribution_sets_hints_on_ready_endpoints() {
         let pods = [
             pod(1, |_| {}),
             pod(2, |p| p.ready = false),
@@ -524,7 +524,7 @@ mod tests {
             ),
         ] {
             let service = service(&json!({"trafficDistribution": distribution}));
-            let endpoints = serde_json::to_value(&settled(&service, &pods)[0].endpoints);
+            let endpoints = serde_json::to_value(&converged_slices(&service, &pods)[0].endpoints);
             let endpoints = endpoints.expect("endpoints are JSON");
             for (i, want) in want.iter().enumerate() {
                 assert_eq!(endpoints[i].get("hints"), want.as_ref(), "{distribution}");
@@ -536,12 +536,12 @@ mod tests {
     fn pods_with_other_ports_and_families_have_slices_of_their_own() {
         let other = pod(2, |p| p.ports[0].container_port = 9090);
         assert_eq!(
-            settled(&service(&json!({})), &[pod(1, |_| {}), other]).len(),
+            converged_slices(&service(&json!({})), &[pod(1, |_| {}), other]).len(),
             2
         );
         let dual = service(&json!({"ipFamilies": ["IPv4", "IPv6"], "clusterIP": "None"}));
         let both = pod(1, |p| p.ips.push("fd00::1".into()));
-        let slices = settled(&dual, &[both, pod(2, |_| {})]);
+        let slices = converged_slices(&dual, &[both, pod(2, |_| {})]);
         let shown: Vec<_> = slices
             .iter()
             .map(|s| (s.address_type.as_str(), s.endpoints.len()))
@@ -557,7 +557,7 @@ mod tests {
 
     #[test]
     fn a_service_without_pods_has_one_empty_slice() {
-        let slices = settled(&service(&json!({})), &[]);
+        let slices = converged_slices(&service(&json!({})), &[]);
         assert_eq!((slices.len(), slices[0].endpoints.len()), (1, 0));
     }
 
@@ -565,7 +565,7 @@ mod tests {
     fn one_changed_pod_costs_one_write() {
         let s = service(&json!({}));
         let mut pods: Vec<_> = (0..250).map(|n| pod(n, |_| {})).collect();
-        let slices = settled(&s, &pods);
+        let slices = converged_slices(&s, &pods);
         assert_eq!(slices.len(), 3);
         pods[17] = pod(17, |p| p.ready = false);
         let commands = plan(&s, &desired_endpoints(&s, &pods, &zone_of), &slices);
@@ -586,7 +586,7 @@ mod tests {
                 let pods: Vec<_> = (first..first + count).map(|n| pod(n, |_| {})).collect();
                 let commands = plan(&s, &desired_endpoints(&s, &pods, &zone_of), &slices);
                 execute(&s, &mut slices, commands, &mut serial);
-                let mut uids: Vec<_> = slices.iter().flat_map(|s| s.endpoints.iter().map(|e| uid_of(e).to_owned())).collect();
+                let mut uids: Vec<_> = slices.iter().flat_map(|s| s.endpoints.iter().map(|e| pod_uid(e).to_owned())).collect();
                 uids.sort();
                 let mut want: Vec<_> = pods.iter().map(|p| p.metadata.uid.clone()).collect();
                 want.sort();

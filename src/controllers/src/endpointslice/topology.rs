@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use kontiki_api::Quantity;
 
-use super::plan::{DesiredEndpoints, uid_of, zone};
+use super::plan::{DesiredEndpoints, node_zone, pod_uid};
 use crate::views::{Endpoint, EndpointHints, EndpointSlice, HintTarget, NodeView, Service};
 
 /// The annotations that enable the hints. The first one that a Service has decides.
@@ -34,7 +34,7 @@ pub(super) fn is_enabled(service: &Service) -> bool {
 }
 
 /// Whether a node counts for the share of its zone.
-pub(super) fn is_counted(node: &NodeView) -> bool {
+pub(super) fn counts_for_zone_share(node: &NodeView) -> bool {
     let labels = &node.metadata.labels;
     node.is_ready() && !EXCLUDED_LABELS.iter().any(|key| labels.contains_key(*key))
 }
@@ -43,10 +43,10 @@ pub(super) fn is_counted(node: &NodeView) -> bool {
 fn zone_shares(nodes: &[Arc<NodeView>]) -> Option<BTreeMap<String, f64>> {
     let mut cpu_by_zone: BTreeMap<String, Quantity> = BTreeMap::new();
     let mut total = Quantity::from_units(0);
-    for node in nodes.iter().filter(|node| is_counted(node)) {
+    for node in nodes.iter().filter(|node| counts_for_zone_share(node)) {
         let cpu = node.status.allocatable.cpu.parse::<Quantity>().ok();
         let cpu = cpu.filter(|cpu| !cpu.is_zero())?;
-        let zone = zone(node).filter(|zone| !zone.is_empty())?;
+        let zone = node_zone(node).filter(|zone| !zone.is_empty())?;
         let sum = cpu_by_zone.entry(zone).or_insert(Quantity::from_units(0));
         *sum = *sum + cpu;
         total = total + cpu;
@@ -77,7 +77,7 @@ pub(super) fn add_hints(
             .flat_map(|s| &s.endpoints)
             .filter_map(|e| {
                 Some((
-                    uid_of(e),
+                    pod_uid(e),
                     e.hints.as_ref()?.for_zones.first()?.name.as_str(),
                 ))
             })
@@ -161,7 +161,7 @@ fn assign_zones(
             .filter(|e| e.hints.is_none() && e.zone.as_deref() == Some(from))
             .collect();
         // Endpoints that serve the receiving zone already are preferred, so that few hints change.
-        candidates.sort_by_key(|e| previous.get(uid_of(e)) != Some(&to));
+        candidates.sort_by_key(|e| previous.get(pod_uid(e)) != Some(&to));
         for endpoint in candidates.into_iter().take(count) {
             endpoint.hints = Some(hints(to));
         }
@@ -180,7 +180,7 @@ mod tests {
     use crate::views::TargetRef;
 
     /// The hinted zones of endpoints in zones with one-letter names, for zones `a` and `b` with these shares.
-    fn assigned(
+    fn hinted_zones(
         zones: &str,
         shares: [f64; 2],
         previous: &[(&str, &str)],
@@ -208,10 +208,10 @@ mod tests {
     #[test]
     fn endpoints_are_divided_by_the_shares_of_the_zones() {
         let even = [0.5, 0.5];
-        assert_eq!(assigned("abab", even, &[]), Ok("abab".into()));
-        assert_eq!(assigned("aaaa", even, &[]), Ok("bbaa".into()));
-        assert_eq!(assigned("aabb", [0.75, 0.25], &[]), Ok("aaab".into()));
-        assert_eq!(assigned("aaab", even, &[("2", "b")]), Ok("aabb".into()));
+        assert_eq!(hinted_zones("abab", even, &[]), Ok("abab".into()));
+        assert_eq!(hinted_zones("aaaa", even, &[]), Ok("bbaa".into()));
+        assert_eq!(hinted_zones("aabb", [0.75, 0.25], &[]), Ok("aaab".into()));
+        assert_eq!(hinted_zones("aaab", even, &[("2", "b")]), Ok("aabb".into()));
         for (zones, why) in [
             (
                 "a",
@@ -220,7 +220,7 @@ mod tests {
             ("aab", "overload threshold (3 endpoints, 2 zones)"),
             ("a-", "do not have a zone specified"),
         ] {
-            let error = assigned(zones, even, &[]).expect_err(zones);
+            let error = hinted_zones(zones, even, &[]).expect_err(zones);
             assert!(error.ends_with(why), "{error}");
         }
     }
@@ -232,7 +232,7 @@ mod tests {
                 "status": {"allocatable": {"cpu": cpu}, "conditions": [{"type": "Ready", "status": ready}]}});
             Arc::new(serde_json::from_value::<NodeView>(node).expect("a node"))
         };
-        let with = |other| {
+        let shares_with_node = |other| {
             zone_shares(&[
                 node("a", "3", "True", "x"),
                 node("b", "1000m", "True", "x"),
@@ -243,10 +243,13 @@ mod tests {
             ("a".to_owned(), 0.75),
             ("b".to_owned(), 0.25),
         ]));
-        assert_eq!(with(node("c", "1", "False", "x")), shares);
-        assert_eq!(with(node("", "1", "True", EXCLUDED_LABELS[0])), shares);
-        assert_eq!(with(node("", "1", "True", "x")), None);
-        assert_eq!(with(node("c", "0", "True", "x")), None);
+        assert_eq!(shares_with_node(node("c", "1", "False", "x")), shares);
+        assert_eq!(
+            shares_with_node(node("", "1", "True", EXCLUDED_LABELS[0])),
+            shares
+        );
+        assert_eq!(shares_with_node(node("", "1", "True", "x")), None);
+        assert_eq!(shares_with_node(node("c", "0", "True", "x")), None);
         assert_eq!(zone_shares(&[node("a", "3", "True", "x")]), None);
     }
 }

@@ -18,11 +18,11 @@ pub(super) const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 /// The maximum number of mirrored addresses per subset (upstream's `--mirroring-max-endpoints-per-subset`).
 pub(super) const SUBSET_ADDRESSES_MAX: usize = 1000;
 /// The label of Endpoints that are not mirrored.
-const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
+const SKIP_MIRROR_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// The annotation of Endpoints that serve as a leader election lock, which are not mirrored.
-const LOCK: &str = "control-plane.alpha.kubernetes.io/leader";
+const LEADER_LOCK_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that are not copied to the slices.
-const OWN_ANNOTATIONS: [&str; 2] = [
+const ANNOTATIONS_NOT_COPIED: [&str; 2] = [
     "endpoints.kubernetes.io/last-change-trigger-time",
     "kubectl.kubernetes.io/last-applied-configuration",
 ];
@@ -44,9 +44,9 @@ pub(super) struct MirrorResult {
     /// One slice for each address family and set of ports.
     pub slices: Vec<SliceContent>,
     /// The number of invalid addresses.
-    pub invalid: usize,
+    pub invalid_addresses: usize,
     /// The number of addresses beyond [`SUBSET_ADDRESSES_MAX`].
-    pub skipped: usize,
+    pub skipped_addresses: usize,
 }
 
 /// A write of an EndpointSlice.
@@ -63,13 +63,14 @@ pub(super) enum Command {
 /// Whether an Endpoints object is mirrored.
 pub(super) fn is_mirrored(endpoints: &Endpoints) -> bool {
     let m = &endpoints.metadata;
-    m.labels.get(SKIP).is_none_or(|v| v != "true") && !m.annotations.contains_key(LOCK)
+    m.labels.get(SKIP_MIRROR_LABEL).is_none_or(|v| v != "true")
+        && !m.annotations.contains_key(LEADER_LOCK_ANNOTATION)
 }
 
 /// The id of an address, its JSON, and whether it is ready.
 type Address<'a> = (String, &'a Value, bool);
 /// The id of an address, and whether it is ready.
-type Ready = (String, bool);
+type AddressReadiness = (String, bool);
 
 /// Mirrors subsets to slices. Ports with the same addresses share a slice, even if they are in different subsets.
 pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
@@ -90,14 +91,15 @@ pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
                     text(address, &["targetRef", "uid"])
                 );
                 for port in &ports {
-                    let known = by_port.entry(port.clone()).or_default();
-                    let was_ready = known.get(&id).is_none_or(|(_, _, ready)| *ready);
-                    known.insert(id.clone(), (id.clone(), address, ready && was_ready));
+                    let port_addresses = by_port.entry(port.clone()).or_default();
+                    let was_ready = port_addresses.get(&id).is_none_or(|(_, _, ready)| *ready);
+                    port_addresses.insert(id.clone(), (id.clone(), address, ready && was_ready));
                 }
             }
         }
     }
-    let mut by_addresses: BTreeMap<Vec<Ready>, (Vec<_>, Vec<EndpointPort>)> = BTreeMap::new();
+    let mut by_addresses: BTreeMap<Vec<AddressReadiness>, (Vec<_>, Vec<EndpointPort>)> =
+        BTreeMap::new();
     for (port, addresses) in by_port {
         let addresses: Vec<_> = addresses.into_values().collect();
         let ids = addresses
@@ -117,11 +119,11 @@ pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
         let mut capacity = SUBSET_ADDRESSES_MAX;
         for (_, address, ready) in addresses {
             let Ok(ip) = text(address, &["ip"]).parse::<IpAddr>() else {
-                result.invalid += 1;
+                result.invalid_addresses += 1;
                 continue;
             };
             if capacity == 0 {
-                result.skipped += 1;
+                result.skipped_addresses += 1;
                 continue;
             }
             capacity -= 1;
@@ -231,12 +233,12 @@ fn labels(endpoints: &Endpoints) -> BTreeMap<String, String> {
 
 fn annotations(endpoints: &Endpoints) -> BTreeMap<String, String> {
     let mut out = endpoints.metadata.annotations.clone();
-    out.retain(|k, _| !OWN_ANNOTATIONS.contains(&k.as_str()));
+    out.retain(|k, _| !ANNOTATIONS_NOT_COPIED.contains(&k.as_str()));
     out
 }
 
 /// The whole EndpointSlice, without its name.
-pub(super) fn object(endpoints: &Endpoints, slice: &SliceContent) -> Value {
+pub(super) fn slice_object(endpoints: &Endpoints, slice: &SliceContent) -> Value {
     let m = &endpoints.metadata;
     let owner = Owner::new(known::endpoints(), m);
     let r = known::endpointslices();
@@ -263,8 +265,8 @@ mod tests {
         serde_json::from_value(v).expect("endpoints")
     }
 
-    fn stored(e: &Endpoints, slice: &SliceContent) -> Arc<EndpointSlice> {
-        let mut v = object(e, slice);
+    fn stored_slice(e: &Endpoints, slice: &SliceContent) -> Arc<EndpointSlice> {
+        let mut v = slice_object(e, slice);
         v["metadata"]["name"] = "db-x".into();
         Arc::new(serde_json::from_value(v).expect("a slice"))
     }
@@ -276,7 +278,10 @@ mod tests {
             json!({"addresses": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}], "ports": [{"name": "a", "port": 1, "protocol": "TCP"}]}),
             json!({"notReadyAddresses": [{"ip": "10.0.0.2", "nodeName": "n"}, {"ip": "10.0.0.300"}]}),
         ]);
-        assert_eq!((m.slices.len(), m.invalid, m.skipped), (3, 1, 0));
+        assert_eq!(
+            (m.slices.len(), m.invalid_addresses, m.skipped_addresses),
+            (3, 1, 0)
+        );
         let shared: Vec<_> = m.slices.iter().filter(|s| s.ports.len() == 2).collect();
         assert_eq!(shared.len(), 2, "one for each family");
         assert_eq!(shared[0].ports[0].name.as_deref(), Some("a"));
@@ -294,7 +299,10 @@ mod tests {
             .map(|n| json!({"ip": format!("10.0.{}.{}", n / 250, n % 250)}))
             .collect();
         let m = mirror_subsets(&[json!({"addresses": many, "ports": [{"port": 1}]})]);
-        assert_eq!((m.slices[0].endpoints.len(), m.skipped), (1000, 100));
+        assert_eq!(
+            (m.slices[0].endpoints.len(), m.skipped_addresses),
+            (1000, 100)
+        );
     }
 
     #[test]
@@ -303,8 +311,13 @@ mod tests {
         let e = endpoints(&subset("10.0.0.1", 80));
         let want = mirror_subsets(&e.subsets).slices;
         assert!(matches!(&plan(&e, want.clone(), &[])[..], [Command::Create(s)] if *s == want[0]));
-        let have = stored(&e, &want[0]);
-        assert!(!have.metadata.annotations.contains_key(OWN_ANNOTATIONS[1]));
+        let have = stored_slice(&e, &want[0]);
+        assert!(
+            !have
+                .metadata
+                .annotations
+                .contains_key(ANNOTATIONS_NOT_COPIED[1])
+        );
         assert!(plan(&e, want.clone(), std::slice::from_ref(&have)).is_empty());
         let twice = [have.clone(), have.clone()];
         assert!(matches!(&plan(&e, want, &twice)[..], [Command::Delete(_)]));
@@ -320,10 +333,14 @@ mod tests {
     fn lock_objects_and_labelled_endpoints_are_not_mirrored() {
         let mut e = endpoints(&json!([]));
         assert!(is_mirrored(&e));
-        e.metadata.labels.insert(SKIP.into(), "true".into());
+        e.metadata
+            .labels
+            .insert(SKIP_MIRROR_LABEL.into(), "true".into());
         assert!(!is_mirrored(&e));
         e.metadata.labels.clear();
-        e.metadata.annotations.insert(LOCK.into(), "{}".into());
+        e.metadata
+            .annotations
+            .insert(LEADER_LOCK_ANNOTATION.into(), "{}".into());
         assert!(!is_mirrored(&e));
     }
 }

@@ -5,9 +5,9 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use kontiki_api::{OwnerReference, Resource, catalogue};
 
 /// The finalizer of an object whose deletion waits for its dependents.
-pub const FOREGROUND: &str = "foregroundDeletion";
+pub const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 /// The finalizer of an object whose dependents are kept.
-pub const ORPHAN: &str = "orphan";
+pub const ORPHAN_FINALIZER: &str = "orphan";
 
 /// An object in the graph.
 #[derive(Clone, Debug)]
@@ -32,11 +32,11 @@ pub struct ObjectNode {
 
 impl ObjectNode {
     fn waits_for_dependents(&self) -> bool {
-        self.is_deleting && self.finalizers.iter().any(|f| f == FOREGROUND)
+        self.is_deleting && self.finalizers.iter().any(|f| f == FOREGROUND_FINALIZER)
     }
 
     fn orphans_dependents(&self) -> bool {
-        self.is_deleting && self.finalizers.iter().any(|f| f == ORPHAN)
+        self.is_deleting && self.finalizers.iter().any(|f| f == ORPHAN_FINALIZER)
     }
 
     /// Whether the object is cluster-scoped or in the namespace of the dependent. Otherwise the collector looks the owner up in the API, by
@@ -45,7 +45,7 @@ impl ObjectNode {
         self.namespace.is_empty() || self.namespace == dependent.namespace
     }
 
-    fn blocks(&self, owner_uid: &str) -> bool {
+    fn blocks_deletion_of_owner(&self, owner_uid: &str) -> bool {
         self.owners
             .iter()
             .any(|o| o.uid == owner_uid && o.block_owner_deletion == Some(true))
@@ -63,7 +63,7 @@ pub enum Command {
     RemoveOwners(BTreeSet<String>),
     /// Enqueue the object's dependents (uids), which are deleted first.
     EnqueueDependents(Vec<String>),
-    /// Remove the object from the owner references of its dependents (uids), and then its finalizer [`ORPHAN`].
+    /// Remove the object from the owner references of its dependents (uids), and then its finalizer [`ORPHAN_FINALIZER`].
     OrphanDependents(Vec<String>),
     /// Remove this finalizer.
     RemoveFinalizer(&'static str),
@@ -75,7 +75,7 @@ pub struct OwnerGraph {
     nodes: HashMap<String, ObjectNode>,
     dependents: HashMap<String, BTreeSet<String>>,
     /// The custom resources, by the `apiVersion` and `kind` of their objects.
-    custom: HashMap<(String, &'static str), &'static Resource>,
+    custom_resources: HashMap<(String, &'static str), &'static Resource>,
 }
 
 /// The state of an owner of an object.
@@ -89,24 +89,29 @@ enum OwnerState {
 impl OwnerGraph {
     /// Sets the versions in which a custom resource is served, the preferred version first. Returns the uids of the objects that have
     /// owners of this kind, which must be checked.
-    pub fn set_versions(&mut self, served: &[&'static Resource]) -> Vec<String> {
+    pub fn set_served_versions(&mut self, served: &[&'static Resource]) -> Vec<String> {
         let Some(preferred) = served.first() else {
             return Vec::new();
         };
         for resource in served {
             let key = (resource.api_version(), resource.kind);
-            self.custom.insert(key, resource);
+            self.custom_resources.insert(key, resource);
         }
-        let is_gone = |r: &Resource| {
+        let is_no_longer_served = |r: &Resource| {
             (r.group, r.plural) == (preferred.group, preferred.plural)
                 && !served.iter().any(|s| s.version == r.version)
         };
         // References may still name a version that is no longer served. The other versions have the same objects.
-        let known = self.custom.values_mut();
-        known.filter(|r| is_gone(r)).for_each(|r| *r = *preferred);
+        let known = self.custom_resources.values_mut();
+        known
+            .filter(|r| is_no_longer_served(r))
+            .for_each(|r| *r = *preferred);
         // Objects that were observed in a version that is gone are removed. The informer of another version adds those that still exist
         // again.
-        let nodes = self.nodes.values().filter(|n| is_gone(n.resource));
+        let nodes = self
+            .nodes
+            .values()
+            .filter(|n| is_no_longer_served(n.resource));
         let outdated: Vec<String> = nodes.map(|n| n.uid.clone()).collect();
         let mut affected: Vec<String> = outdated.iter().flat_map(|uid| self.remove(uid)).collect();
         let is_of_kind = |o: &OwnerReference| {
@@ -125,7 +130,7 @@ impl OwnerGraph {
     pub fn resource_of(&self, owner: &OwnerReference) -> Option<&'static Resource> {
         let built_in = catalogue::by_api_version(&owner.api_version, &owner.kind);
         built_in.or_else(|| {
-            let mut custom = self.custom.iter();
+            let mut custom = self.custom_resources.iter();
             let found = custom
                 .find(|((version, kind), _)| *version == owner.api_version && *kind == owner.kind);
             found.map(|(_, resource)| *resource)
@@ -133,7 +138,7 @@ impl OwnerGraph {
     }
 
     /// Adds or updates an object. Returns the uids of the objects to check.
-    pub fn set(&mut self, node: ObjectNode) -> Vec<String> {
+    pub fn upsert(&mut self, node: ObjectNode) -> Vec<String> {
         let uid = node.uid.clone();
         let old_owners = self
             .nodes
@@ -159,7 +164,10 @@ impl OwnerGraph {
             affected.push(uid.clone());
         }
         // An owner in foreground deletion may not have to wait for this object any more.
-        for o in old_owners.iter().filter(|o| !node.blocks(&o.uid)) {
+        for o in old_owners
+            .iter()
+            .filter(|o| !node.blocks_deletion_of_owner(&o.uid))
+        {
             affected.extend(
                 self.nodes
                     .get(&o.uid)
@@ -237,7 +245,7 @@ impl OwnerGraph {
             }
             for d in self
                 .dependents_of(&node.uid)
-                .filter(|d| d.blocks(&node.uid))
+                .filter(|d| d.blocks_deletion_of_owner(&node.uid))
             {
                 if d.uid == target {
                     return true;
@@ -292,9 +300,11 @@ impl OwnerGraph {
         }
         if node.waits_for_dependents() {
             // Objects that own each other in a cycle would wait for each other forever.
-            let mut blocking = self.dependents_of(uid).filter(|d| d.blocks(uid));
+            let mut blocking = self
+                .dependents_of(uid)
+                .filter(|d| d.blocks_deletion_of_owner(uid));
             if blocking.all(|d| self.waits_for(d, uid)) {
-                return Some(Command::RemoveFinalizer(FOREGROUND));
+                return Some(Command::RemoveFinalizer(FOREGROUND_FINALIZER));
             }
             let undeleted = self
                 .dependents_of(uid)
@@ -326,9 +336,9 @@ impl OwnerGraph {
         let has_dependents = self.dependents_of(uid).next().is_some();
         let has_finalizer = |f: &str| node.finalizers.iter().any(|x| x == f);
         Some(Command::Delete(
-            if !waiting.is_empty() && has_dependents || has_finalizer(FOREGROUND) {
+            if !waiting.is_empty() && has_dependents || has_finalizer(FOREGROUND_FINALIZER) {
                 "Foreground"
-            } else if has_finalizer(ORPHAN) {
+            } else if has_finalizer(ORPHAN_FINALIZER) {
                 "Orphan"
             } else {
                 "Background"
@@ -373,26 +383,29 @@ mod tests {
         node
     }
 
-    fn set(uids: &[&str]) -> HashSet<String> {
+    fn uid_set(uids: &[&str]) -> HashSet<String> {
         uids.iter().map(|u| (*u).to_owned()).collect()
     }
 
     #[test]
     fn an_object_is_deleted_with_its_last_owner() {
         let mut g = OwnerGraph::default();
-        g.set(node("rs", &[]));
-        assert!(g.set(node("p", &["rs"])).is_empty(), "its owner is there");
-        assert_eq!(g.plan("p", &set(&[]), &set(&[])), None);
+        g.upsert(node("rs", &[]));
+        assert!(
+            g.upsert(node("p", &["rs"])).is_empty(),
+            "its owner is there"
+        );
+        assert_eq!(g.plan("p", &uid_set(&[]), &uid_set(&[])), None);
         assert_eq!(g.remove("rs"), ["p"]);
         assert!(
-            matches!(g.plan("p", &set(&[]), &set(&[])), Some(Command::LookUpOwners(v)) if v[0].uid == "rs")
+            matches!(g.plan("p", &uid_set(&[]), &uid_set(&[])), Some(Command::LookUpOwners(v)) if v[0].uid == "rs")
         );
         assert_eq!(
-            g.plan("p", &set(&[]), &set(&["rs"])),
+            g.plan("p", &uid_set(&[]), &uid_set(&["rs"])),
             Some(Command::Delete("Background"))
         );
         assert_eq!(
-            g.plan("p", &set(&["rs"]), &set(&[])),
+            g.plan("p", &uid_set(&["rs"]), &uid_set(&[])),
             None,
             "the cache was behind"
         );
@@ -409,11 +422,11 @@ mod tests {
         let mut pod = node("p", &["w"]);
         pod.owners[0].api_version = "example.com/v1".into();
         pod.owners[0].kind = "Widget".into();
-        g.set(pod);
-        assert_eq!(g.plan("p", &set(&[]), &set(&["w"])), None);
-        assert_eq!(g.set_versions(&[widgets]), ["p"]);
+        g.upsert(pod);
+        assert_eq!(g.plan("p", &uid_set(&[]), &uid_set(&["w"])), None);
+        assert_eq!(g.set_served_versions(&[widgets]), ["p"]);
         let deleted = Some(Command::Delete("Background"));
-        assert_eq!(g.plan("p", &set(&[]), &set(&["w"])), deleted);
+        assert_eq!(g.plan("p", &uid_set(&[]), &uid_set(&["w"])), deleted);
     }
 
     #[test]
@@ -429,27 +442,27 @@ mod tests {
         };
         let (old, new) = (widgets("v1beta1"), widgets("v1"));
         let mut g = OwnerGraph::default();
-        g.set_versions(&[old]);
+        g.set_served_versions(&[old]);
         let mut widget = node("w", &[]);
         widget.resource = old;
-        g.set(widget);
+        g.upsert(widget);
         let mut pod = node("p", &["w"]);
         pod.owners[0].api_version = "example.com/v1beta1".into();
         pod.owners[0].kind = "Widget".into();
-        g.set(pod.clone());
-        assert!(g.set_versions(&[new]).contains(&"p".to_owned()));
+        g.upsert(pod.clone());
+        assert!(g.set_served_versions(&[new]).contains(&"p".to_owned()));
         assert_eq!(g.resource_of(&pod.owners[0]), Some(new));
         let look_up = Some(Command::LookUpOwners(pod.owners.clone()));
-        assert_eq!(g.plan("p", &set(&[]), &set(&[])), look_up);
+        assert_eq!(g.plan("p", &uid_set(&[]), &uid_set(&[])), look_up);
     }
 
     #[test]
     fn a_missing_owner_is_removed_if_another_one_exists() {
         let mut g = OwnerGraph::default();
-        g.set(node("a", &[]));
-        assert_eq!(g.set(node("p", &["a", "b"])), ["p"]);
+        g.upsert(node("a", &[]));
+        assert_eq!(g.upsert(node("p", &["a", "b"])), ["p"]);
         assert_eq!(
-            g.plan("p", &set(&[]), &set(&["b"])),
+            g.plan("p", &uid_set(&[]), &uid_set(&["b"])),
             Some(Command::RemoveOwners(["b".to_owned()].into()))
         );
     }
@@ -457,27 +470,30 @@ mod tests {
     #[test]
     fn foreground_deletion_waits_for_blocking_dependents() {
         let mut g = OwnerGraph::default();
-        g.set(node("rs", &[]));
-        g.set(node("p", &["rs"]));
-        assert_eq!(g.set(deleting(node("rs", &[]), FOREGROUND)), ["rs"]);
+        g.upsert(node("rs", &[]));
+        g.upsert(node("p", &["rs"]));
         assert_eq!(
-            g.plan("rs", &set(&[]), &set(&[])),
+            g.upsert(deleting(node("rs", &[]), FOREGROUND_FINALIZER)),
+            ["rs"]
+        );
+        assert_eq!(
+            g.plan("rs", &uid_set(&[]), &uid_set(&[])),
             Some(Command::EnqueueDependents(vec!["p".into()]))
         );
         assert_eq!(
-            g.plan("p", &set(&[]), &set(&[])),
+            g.plan("p", &uid_set(&[]), &uid_set(&[])),
             Some(Command::Delete("Background"))
         );
-        g.set(node("child", &["p"]));
+        g.upsert(node("child", &["p"]));
         assert_eq!(
-            g.plan("p", &set(&[]), &set(&[])),
+            g.plan("p", &uid_set(&[]), &uid_set(&[])),
             Some(Command::Delete("Foreground")),
             "it has dependents itself"
         );
         assert_eq!(g.remove("p"), ["child", "rs"]);
         assert_eq!(
-            g.plan("rs", &set(&[]), &set(&[])),
-            Some(Command::RemoveFinalizer(FOREGROUND))
+            g.plan("rs", &uid_set(&[]), &uid_set(&[])),
+            Some(Command::RemoveFinalizer(FOREGROUND_FINALIZER))
         );
     }
 
@@ -485,43 +501,46 @@ mod tests {
     fn foreground_deletion_of_an_owner_cycle_ends() {
         let mut g = OwnerGraph::default();
         for (uid, owner) in [("a", "c"), ("b", "a"), ("c", "b")] {
-            g.set(node(uid, &[owner]));
+            g.upsert(node(uid, &[owner]));
         }
-        let plan = |g: &OwnerGraph, uid: &str| g.plan(uid, &set(&[]), &set(&[]));
-        g.set(deleting(node("a", &["c"]), FOREGROUND));
+        let plan = |g: &OwnerGraph, uid: &str| g.plan(uid, &uid_set(&[]), &uid_set(&[]));
+        g.upsert(deleting(node("a", &["c"]), FOREGROUND_FINALIZER));
         assert_eq!(
             plan(&g, "a"),
             Some(Command::EnqueueDependents(vec!["b".into()]))
         );
         assert_eq!(plan(&g, "b"), Some(Command::Delete("Foreground")));
-        g.set(deleting(node("b", &["a"]), FOREGROUND));
+        g.upsert(deleting(node("b", &["a"]), FOREGROUND_FINALIZER));
         assert_eq!(
             plan(&g, "b"),
             Some(Command::EnqueueDependents(vec!["c".into()]))
         );
         assert_eq!(plan(&g, "c"), Some(Command::Delete("Foreground")));
-        assert_eq!(g.set(deleting(node("c", &["b"]), FOREGROUND)), ["c"]);
-        let done = Some(Command::RemoveFinalizer(FOREGROUND));
+        assert_eq!(
+            g.upsert(deleting(node("c", &["b"]), FOREGROUND_FINALIZER)),
+            ["c"]
+        );
+        let done = Some(Command::RemoveFinalizer(FOREGROUND_FINALIZER));
         assert_eq!(plan(&g, "c"), done);
-        g.set(node("d", &["c"]));
+        g.upsert(node("d", &["c"]));
         assert_eq!(
             plan(&g, "c"),
             Some(Command::EnqueueDependents(vec!["d".into()])),
             "a dependent outside the cycle blocks the deletion"
         );
-        let mut own = deleting(node("x", &["x"]), FOREGROUND);
-        own.name = "its own owner".into();
-        g.set(own);
+        let mut self_owned = deleting(node("x", &["x"]), FOREGROUND_FINALIZER);
+        self_owned.name = "its own owner".into();
+        g.upsert(self_owned);
         assert_eq!(plan(&g, "x"), done);
     }
 
     #[test]
     fn orphaned_dependents_are_kept() {
         let mut g = OwnerGraph::default();
-        g.set(node("p", &["rs"]));
-        g.set(deleting(node("rs", &[]), ORPHAN));
+        g.upsert(node("p", &["rs"]));
+        g.upsert(deleting(node("rs", &[]), ORPHAN_FINALIZER));
         assert_eq!(
-            g.plan("rs", &set(&[]), &set(&[])),
+            g.plan("rs", &uid_set(&[]), &uid_set(&[])),
             Some(Command::OrphanDependents(vec!["p".into()]))
         );
     }
@@ -531,26 +550,26 @@ mod tests {
         let mut g = OwnerGraph::default();
         let mut custom = node("p", &["x"]);
         custom.owners[0].api_version = "example.com/v1".into();
-        g.set(custom);
-        assert_eq!(g.plan("p", &set(&[]), &set(&["x"])), None);
-        let mut wide = node("n", &["rs"]);
-        wide.namespace.clear();
-        g.set(wide);
-        assert_eq!(g.plan("n", &set(&[]), &set(&["rs"])), None);
+        g.upsert(custom);
+        assert_eq!(g.plan("p", &uid_set(&[]), &uid_set(&["x"])), None);
+        let mut cluster_scoped = node("n", &["rs"]);
+        cluster_scoped.namespace.clear();
+        g.upsert(cluster_scoped);
+        assert_eq!(g.plan("n", &uid_set(&[]), &uid_set(&["rs"])), None);
         let mut foreign = node("rs", &[]);
         foreign.namespace = "other".into();
-        g.set(foreign);
+        g.upsert(foreign);
         assert_eq!(
-            g.set(node("q", &["rs"])),
+            g.upsert(node("q", &["rs"])),
             ["q"],
             "an owner in another namespace does not count"
         );
         assert!(matches!(
-            g.plan("q", &set(&[]), &set(&[])),
+            g.plan("q", &uid_set(&[]), &uid_set(&[])),
             Some(Command::LookUpOwners(_))
         ));
         assert_eq!(
-            g.plan("q", &set(&[]), &set(&["rs"])),
+            g.plan("q", &uid_set(&[]), &uid_set(&["rs"])),
             Some(Command::Delete("Background"))
         );
     }

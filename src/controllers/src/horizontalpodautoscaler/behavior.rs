@@ -20,9 +20,9 @@ type Entry = (Timestamp, i32);
 /// as upstream.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    proposed: Vec<Entry>,
-    added: Vec<Entry>,
-    removed: Vec<Entry>,
+    proposals: Vec<Entry>,
+    scale_up_events: Vec<Entry>,
+    scale_down_events: Vec<Entry>,
 }
 
 /// A reason and a message of a condition.
@@ -33,10 +33,10 @@ pub(super) type ReasonAndMessage = (&'static str, &'static str);
 pub(super) struct LimitedProposal {
     pub(super) replicas: i32,
     /// The reason and message of the condition `AbleToScale`.
-    pub(super) stabilized: ReasonAndMessage,
+    pub(super) stabilization_reason: ReasonAndMessage,
     /// Whether a limit was applied; the status of the condition `ScalingLimited`.
     pub(super) is_limited: bool,
-    pub(super) limit: ReasonAndMessage,
+    pub(super) limit_reason: ReasonAndMessage,
 }
 
 const READY: ReasonAndMessage = ("ReadyForNewScale", "recommended size matches current size");
@@ -52,19 +52,19 @@ const WITHIN_RANGE: ReasonAndMessage = (
     "DesiredWithinRange",
     "the desired count is within the acceptable range",
 );
-const TOO_FAST_UP: ReasonAndMessage = (
+const SCALE_UP_LIMIT: ReasonAndMessage = (
     "ScaleUpLimit",
     "the desired replica count is increasing faster than the maximum scale rate",
 );
-const TOO_FAST_DOWN: ReasonAndMessage = (
+const SCALE_DOWN_LIMIT: ReasonAndMessage = (
     "ScaleDownLimit",
     "the desired replica count is decreasing faster than the maximum scale rate",
 );
-const TOO_MANY: ReasonAndMessage = (
+const TOO_MANY_REPLICAS: ReasonAndMessage = (
     "TooManyReplicas",
     "the desired replica count is more than the maximum replica count",
 );
-const TOO_FEW: ReasonAndMessage = (
+const TOO_FEW_REPLICAS: ReasonAndMessage = (
     "TooFewReplicas",
     "the desired replica count is less than the minimum replica count",
 );
@@ -73,30 +73,30 @@ fn is_within(entry: &Entry, seconds: i64, now: Timestamp) -> bool {
     now.duration_since(entry.0) < SignedDuration::from_secs(seconds)
 }
 
-fn add(entries: &mut Vec<Entry>, replicas: i32, now: Timestamp) {
+fn push_and_prune(entries: &mut Vec<Entry>, replicas: i32, now: Timestamp) {
     entries.retain(|e| is_within(e, HISTORY_SECONDS, now));
     entries.push((now, replicas));
 }
 
 impl History {
     /// Records the replicas that the target had when it was first observed.
-    pub(super) fn begin(&mut self, current: i32, now: Timestamp) {
-        if self.proposed.is_empty() {
-            self.proposed.push((now, current));
+    pub(super) fn record_initial_replicas(&mut self, current: i32, now: Timestamp) {
+        if self.proposals.is_empty() {
+            self.proposals.push((now, current));
         }
     }
 
     /// Records that the target was scaled.
-    pub(super) fn scaled(&mut self, from: i32, to: i32, now: Timestamp) {
+    pub(super) fn record_scale_event(&mut self, from: i32, to: i32, now: Timestamp) {
         if to > from {
-            add(&mut self.added, to - from, now);
+            push_and_prune(&mut self.scale_up_events, to - from, now);
         } else {
-            add(&mut self.removed, from - to, now);
+            push_and_prune(&mut self.scale_down_events, from - to, now);
         }
     }
 
     /// Records a proposal, and returns the replicas that the limits allow.
-    pub(super) fn limit(
+    pub(super) fn record_and_limit_proposal(
         &mut self,
         spec: &HorizontalPodAutoscalerSpec,
         (current, proposed): (i32, i32),
@@ -106,50 +106,54 @@ impl History {
         let (stabilized_size, why) = match &spec.behavior {
             None => {
                 let window = DOWNSCALE_STABILIZATION_SECONDS;
-                let highest = self.extreme(window, proposed, i32::max, now);
+                let highest = self.extreme_proposal_in_window(window, proposed, i32::max, now);
                 (highest, DOWN_STABILIZED)
             }
             Some(behavior) => self.stabilize(behavior, current, proposed, now),
         };
-        add(&mut self.proposed, proposed, now);
+        push_and_prune(&mut self.proposals, proposed, now);
         let (replicas, limit) = match &spec.behavior {
             None => {
                 let rate_limit = current
                     .saturating_mul(SCALE_UP_FACTOR)
                     .max(SCALE_UP_REPLICAS_MIN);
-                let (most, why) = if max > rate_limit {
-                    (rate_limit, TOO_FAST_UP)
+                let (upper_bound, why) = if max > rate_limit {
+                    (rate_limit, SCALE_UP_LIMIT)
                 } else {
-                    (max, TOO_MANY)
+                    (max, TOO_MANY_REPLICAS)
                 };
                 match stabilized_size {
-                    n if n < min => (min, TOO_FEW),
-                    n if n > most => (most, why),
+                    n if n < min => (min, TOO_FEW_REPLICAS),
+                    n if n > upper_bound => (upper_bound, why),
                     n => (n, WITHIN_RANGE),
                 }
             }
             Some(behavior) if stabilized_size > current => {
-                let rate_limit = self.most(current, &behavior.scale_up, now).max(current);
-                let (most, why) = if max > rate_limit {
-                    (rate_limit, TOO_FAST_UP)
+                let rate_limit = self
+                    .scale_up_limit(current, &behavior.scale_up, now)
+                    .max(current);
+                let (upper_bound, why) = if max > rate_limit {
+                    (rate_limit, SCALE_UP_LIMIT)
                 } else {
-                    (max, TOO_MANY)
+                    (max, TOO_MANY_REPLICAS)
                 };
-                if stabilized_size > most {
-                    (most, why)
+                if stabilized_size > upper_bound {
+                    (upper_bound, why)
                 } else {
                     (stabilized_size, WITHIN_RANGE)
                 }
             }
             Some(behavior) if stabilized_size < current => {
-                let rate_limit = self.fewest(current, &behavior.scale_down, now).min(current);
-                let (fewest, why) = if min < rate_limit {
-                    (rate_limit, TOO_FAST_DOWN)
+                let rate_limit = self
+                    .scale_down_limit(current, &behavior.scale_down, now)
+                    .min(current);
+                let (lower_bound, why) = if min < rate_limit {
+                    (rate_limit, SCALE_DOWN_LIMIT)
                 } else {
-                    (min, TOO_FEW)
+                    (min, TOO_FEW_REPLICAS)
                 };
-                if stabilized_size < fewest {
-                    (fewest, why)
+                if stabilized_size < lower_bound {
+                    (lower_bound, why)
                 } else {
                     (stabilized_size, WITHIN_RANGE)
                 }
@@ -158,25 +162,25 @@ impl History {
         };
         LimitedProposal {
             replicas,
-            stabilized: if stabilized_size == proposed {
+            stabilization_reason: if stabilized_size == proposed {
                 READY
             } else {
                 why
             },
             is_limited: replicas != stabilized_size,
-            limit,
+            limit_reason: limit,
         }
     }
 
     /// The highest or lowest of `proposed` and the proposals within the window.
-    fn extreme(
+    fn extreme_proposal_in_window(
         &self,
         window: i64,
         proposed: i32,
         choose: fn(i32, i32) -> i32,
         now: Timestamp,
     ) -> i32 {
-        let recent = self.proposed.iter().filter(|e| is_within(e, window, now));
+        let recent = self.proposals.iter().filter(|e| is_within(e, window, now));
         recent.fold(proposed, |extreme, (_, replicas)| {
             choose(extreme, *replicas)
         })
@@ -194,8 +198,8 @@ impl History {
             |rules: &ScalingRules, default| rules.stabilization_window_seconds.unwrap_or(default);
         let up_seconds = window(&behavior.scale_up, 0);
         let down_seconds = window(&behavior.scale_down, DOWNSCALE_STABILIZATION_SECONDS);
-        let lowest = self.extreme(up_seconds, proposed, i32::min, now);
-        let highest = self.extreme(down_seconds, proposed, i32::max, now);
+        let lowest = self.extreme_proposal_in_window(up_seconds, proposed, i32::min, now);
+        let highest = self.extreme_proposal_in_window(down_seconds, proposed, i32::max, now);
         let why = if proposed >= current {
             UP_STABILIZED
         } else {
@@ -205,19 +209,24 @@ impl History {
     }
 
     /// The replicas at the start of a period.
-    fn at_start(&self, current: i32, policy: &ScalingPolicy, now: Timestamp) -> i32 {
+    fn replicas_at_period_start(
+        &self,
+        current: i32,
+        policy: &ScalingPolicy,
+        now: Timestamp,
+    ) -> i32 {
         let sum = |entries: &[Entry]| -> i32 {
             let recent = entries.iter();
             let recent = recent.filter(|e| is_within(e, policy.period_seconds, now));
             recent.map(|(_, replicas)| replicas).sum()
         };
-        current - sum(&self.added) + sum(&self.removed)
+        current - sum(&self.scale_up_events) + sum(&self.scale_down_events)
     }
 
     /// The highest replica count that the scale-up policies allow.
-    fn most(&self, current: i32, rules: &ScalingRules, now: Timestamp) -> i32 {
+    fn scale_up_limit(&self, current: i32, rules: &ScalingRules, now: Timestamp) -> i32 {
         let allowed = rules.policies.iter().map(|policy| {
-            let start = self.at_start(current, policy, now);
+            let start = self.replicas_at_period_start(current, policy, now);
             match &*policy.kind {
                 "Pods" => start.saturating_add(policy.value),
                 // Rounded up, because a small target would otherwise never grow.
@@ -233,9 +242,9 @@ impl History {
     }
 
     /// The lowest replica count that the scale-down policies allow.
-    fn fewest(&self, current: i32, rules: &ScalingRules, now: Timestamp) -> i32 {
+    fn scale_down_limit(&self, current: i32, rules: &ScalingRules, now: Timestamp) -> i32 {
         let allowed = rules.policies.iter().map(|policy| {
-            let start = self.at_start(current, policy, now);
+            let start = self.replicas_at_period_start(current, policy, now);
             match &*policy.kind {
                 "Pods" => start.saturating_sub(policy.value),
                 _ => (f64::from(start) * (1.0 - f64::from(policy.value) / 100.0)) as i32,
@@ -269,21 +278,28 @@ mod tests {
     #[test]
     fn a_target_is_scaled_down_after_five_minutes() {
         let (mut history, spec) = (History::default(), spec(&Value::Null));
-        history.begin(10, at(0));
-        let summary = |l: LimitedProposal| (l.replicas, l.stabilized.0, l.limit.0, l.is_limited);
-        let early = history.limit(&spec, (10, 1), at(60));
+        history.record_initial_replicas(10, at(0));
+        let summary = |l: LimitedProposal| {
+            (
+                l.replicas,
+                l.stabilization_reason.0,
+                l.limit_reason.0,
+                l.is_limited,
+            )
+        };
+        let early = history.record_and_limit_proposal(&spec, (10, 1), at(60));
         assert_eq!(
             summary(early),
             (10, "ScaleDownStabilized", "DesiredWithinRange", false)
         );
-        let late = history.limit(&spec, (10, 1), at(301));
+        let late = history.record_and_limit_proposal(&spec, (10, 1), at(301));
         assert_eq!(
             summary(late),
             (2, "ReadyForNewScale", "TooFewReplicas", true)
         );
-        let up = history.limit(&spec, (10, 50), at(400));
+        let up = history.record_and_limit_proposal(&spec, (10, 50), at(400));
         assert_eq!(summary(up), (20, "ReadyForNewScale", "ScaleUpLimit", true));
-        let up = history.limit(&spec, (60, 500), at(400));
+        let up = history.record_and_limit_proposal(&spec, (60, 500), at(400));
         assert_eq!(
             summary(up),
             (100, "ReadyForNewScale", "TooManyReplicas", true)
@@ -296,8 +312,8 @@ mod tests {
         let rules = |select: &str| json!({"selectPolicy": select, "stabilizationWindowSeconds": 0, "policies": policies});
         let limited = |select: &str, (current, proposed), history: &mut History| {
             let spec = spec(&json!({"scaleUp": rules(select), "scaleDown": rules(select)}));
-            let limited = history.limit(&spec, (current, proposed), at(100));
-            (limited.replicas, limited.limit.0)
+            let limited = history.record_and_limit_proposal(&spec, (current, proposed), at(100));
+            (limited.replicas, limited.limit_reason.0)
         };
         let mut history = History::default();
         assert_eq!(limited("Max", (20, 90), &mut history), (24, "ScaleUpLimit"));
@@ -314,9 +330,9 @@ mod tests {
             limited("Min", (20, 3), &mut history),
             (18, "ScaleDownLimit")
         );
-        history.scaled(20, 23, at(90));
+        history.record_scale_event(20, 23, at(90));
         assert_eq!(limited("Max", (23, 90), &mut history), (24, "ScaleUpLimit"));
-        history.scaled(23, 24, at(95));
+        history.record_scale_event(23, 24, at(95));
         assert_eq!(limited("Max", (24, 90), &mut history), (24, "ScaleUpLimit"));
     }
 
@@ -327,10 +343,10 @@ mod tests {
             json!({"selectPolicy": "Max", "stabilizationWindowSeconds": 60, "policies": percent});
         let spec = spec(&json!({"scaleUp": rules, "scaleDown": rules}));
         let mut history = History::default();
-        history.begin(10, at(0));
+        history.record_initial_replicas(10, at(0));
         let mut replicas = |proposed, seconds| {
-            let limited = history.limit(&spec, (10, proposed), at(seconds));
-            (limited.replicas, limited.stabilized.0)
+            let limited = history.record_and_limit_proposal(&spec, (10, proposed), at(seconds));
+            (limited.replicas, limited.stabilization_reason.0)
         };
         assert_eq!(replicas(20, 30), (10, "ScaleUpStabilized"));
         assert_eq!(replicas(15, 61), (15, "ReadyForNewScale"));

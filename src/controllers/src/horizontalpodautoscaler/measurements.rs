@@ -13,7 +13,7 @@ use kontiki_reconcile::{Api, CallError, Request, Verb};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::pods::{PodMetric, PodMetrics, millis};
+use super::pods::{PodMetric, PodMetrics, parse_milli_value};
 use super::proposal::{Measurement, source_field};
 
 /// The default window of custom metrics.
@@ -37,10 +37,10 @@ fn resource(group: &'static str, version: &'static str, plural: &'static str) ->
 static POD_METRICS: LazyLock<&Resource> =
     LazyLock::new(|| resource("metrics.k8s.io", "v1beta1", "pods"));
 /// Custom metrics are requested as subpaths of a namespace.
-static CUSTOM: LazyLock<[&Resource; 2]> = LazyLock::new(|| {
+static CUSTOM_METRICS: LazyLock<[&Resource; 2]> = LazyLock::new(|| {
     ["v1beta2", "v1beta1"].map(|v| resource("custom.metrics.k8s.io", v, "namespaces"))
 });
-static EXTERNAL: LazyLock<&Resource> =
+static EXTERNAL_METRICS: LazyLock<&Resource> =
     LazyLock::new(|| resource("external.metrics.k8s.io", "v1beta1", "namespaces"));
 
 /// Reads the metrics of one autoscaler.
@@ -52,7 +52,7 @@ pub(super) struct MetricsReader<'a> {
 }
 
 /// Formats an error as client-go does. `group_resource` is the resource with its group.
-fn describe(error: &CallError, group_resource: &str) -> String {
+fn format_call_error(error: &CallError, group_resource: &str) -> String {
     match error {
         CallError::Refused(error) if error.to_string() == NOT_SERVED => {
             format!("{NOT_SERVED} (get {group_resource})")
@@ -65,11 +65,11 @@ fn describe(error: &CallError, group_resource: &str) -> String {
 }
 
 fn is_not_served(e: &CallError) -> bool {
-    e.refusal().is_some_and(|e| e.to_string() == NOT_SERVED)
+    e.api_error().is_some_and(|e| e.to_string() == NOT_SERVED)
 }
 
 /// The timestamp of a metric. A metric without a timestamp counts as old.
-fn time(v: &Value) -> Timestamp {
+fn metric_timestamp(v: &Value) -> Timestamp {
     text(v, &["timestamp"])
         .parse()
         .unwrap_or(Timestamp::UNIX_EPOCH)
@@ -101,16 +101,16 @@ impl MetricsReader<'_> {
     }
 
     /// The metrics of the target's pods for all resources.
-    pub(super) async fn pods(&self) -> Result<Value, String> {
+    pub(super) async fn fetch_resource_metrics(&self) -> Result<Value, String> {
         let query = vec![("labelSelector", self.selector.to_owned())];
         let response = self.get(*POD_METRICS, String::new(), query).await;
         response.map_err(|e| {
-            let why = describe(&e, "pods.metrics.k8s.io");
+            let why = format_call_error(&e, "pods.metrics.k8s.io");
             format!("unable to fetch metrics from resource metrics API: {why}")
         })
     }
 
-    /// Measures one metric. `pods` is the response of [`MetricsReader::pods`], `described` the resource of the metric's `describedObject`.
+    /// Measures one metric. `pods` is the response of [`MetricsReader::fetch_resource_metrics`], `described_resource` the resource of the metric's `describedObject`.
     ///
     /// # Errors
     /// The metric cannot be read; the text is upstream's message.
@@ -118,7 +118,7 @@ impl MetricsReader<'_> {
         &self,
         metric: &Value,
         pods: &Result<Value, String>,
-        described: Result<String, String>,
+        described_resource: Result<String, String>,
     ) -> Result<Measurement, String> {
         let field = source_field(metric);
         let source = &metric[field];
@@ -140,18 +140,20 @@ impl MetricsReader<'_> {
                     ("labelSelector", self.selector.to_owned()),
                     ("metricLabelSelector", selector),
                 ];
-                let found = self.custom(&["pods", "*", metric], query).await?;
+                let found = self
+                    .fetch_custom_metrics(&["pods", "*", metric], query)
+                    .await?;
                 custom_pod_metrics(&found).map(Measurement::Pods)
             }
             "object" => {
-                let described = described?;
+                let described_resource = described_resource?;
                 let object = text(source, &["describedObject", "name"]);
-                let path = match &*described {
+                let path = match &*described_resource {
                     "namespaces" => vec!["metrics", metric],
                     resource => vec![resource, object, metric],
                 };
                 let found = self
-                    .custom(&path, vec![("metricLabelSelector", selector)])
+                    .fetch_custom_metrics(&path, vec![("metricLabelSelector", selector)])
                     .await?;
                 let items = list(&found, &["items"]);
                 let [item] = items else {
@@ -160,10 +162,12 @@ impl MetricsReader<'_> {
                         "unable to fetch metrics from custom metrics API: the custom metrics API server returned {n} results when we asked for exactly one"
                     ));
                 };
-                Ok(Measurement::Object(millis(&item["value"]).unwrap_or(0)))
+                Ok(Measurement::Object(
+                    parse_milli_value(&item["value"]).unwrap_or(0),
+                ))
             }
             _ => self
-                .external(metric, selector)
+                .fetch_external_metrics(metric, selector)
                 .await
                 .map(Measurement::External),
         }
@@ -182,12 +186,12 @@ impl MetricsReader<'_> {
         path
     }
 
-    async fn custom(
+    async fn fetch_custom_metrics(
         &self,
         path: &[&str],
         query: Vec<(&'static str, String)>,
     ) -> Result<Value, String> {
-        let [newest, older] = *CUSTOM;
+        let [newest, older] = *CUSTOM_METRICS;
         let mut response = self.get(newest, self.path(path), query.clone()).await;
         if response.as_ref().is_err_and(is_not_served) {
             response = self.get(older, self.path(path), query).await;
@@ -196,21 +200,29 @@ impl MetricsReader<'_> {
             let why = if is_not_served(&e) {
                 "no custom metrics API (custom.metrics.k8s.io) registered".to_owned()
             } else {
-                describe(&e, &format!("{}.custom.metrics.k8s.io", path[0]))
+                format_call_error(&e, &format!("{}.custom.metrics.k8s.io", path[0]))
             };
             format!("unable to fetch metrics from custom metrics API: {why}")
         })
     }
 
-    async fn external(&self, metric: &str, selector: String) -> Result<Vec<i64>, String> {
+    async fn fetch_external_metrics(
+        &self,
+        metric: &str,
+        selector: String,
+    ) -> Result<Vec<i64>, String> {
         let query = vec![("labelSelector", selector)];
-        let response = self.get(*EXTERNAL, self.path(&[metric]), query).await;
+        let response = self
+            .get(*EXTERNAL_METRICS, self.path(&[metric]), query)
+            .await;
         let response = response.map_err(|e| {
-            let why = describe(&e, &format!("{metric}.external.metrics.k8s.io"));
+            let why = format_call_error(&e, &format!("{metric}.external.metrics.k8s.io"));
             format!("unable to fetch metrics from external metrics API: {why}")
         })?;
         let items = list(&response, &["items"]).iter();
-        let values: Vec<i64> = items.map(|i| millis(&i["value"]).unwrap_or(0)).collect();
+        let values: Vec<i64> = items
+            .map(|i| parse_milli_value(&i["value"]).unwrap_or(0))
+            .collect();
         if values.is_empty() {
             return Err("no metrics returned from external metrics API".into());
         }
@@ -235,12 +247,12 @@ fn pod_metrics(response: &Value, resource: &str, container: &str) -> Result<PodM
         let containers = list(pod, &["containers"]).iter();
         let mut containers = containers
             .filter(|c| container.is_empty() || text(c, &["name"]) == container)
-            .map(|c| millis(get(c, &["usage", resource])?))
+            .map(|c| parse_milli_value(get(c, &["usage", resource])?))
             .peekable();
         containers.peek()?;
         Some(PodMetric {
             milli_value: containers.sum::<Option<i64>>()?,
-            measured: time(pod),
+            measured_at: metric_timestamp(pod),
             window: text(pod, &["window"]).parse().unwrap_or_default(),
         })
     };
@@ -259,8 +271,8 @@ fn custom_pod_metrics(response: &Value) -> Result<PodMetrics, String> {
     let metrics = items.iter().map(|item| {
         let window = int(item, &["windowSeconds"]).map(SignedDuration::from_secs);
         let metric = PodMetric {
-            milli_value: millis(&item["value"]).unwrap_or(0),
-            measured: time(item),
+            milli_value: parse_milli_value(&item["value"]).unwrap_or(0),
+            measured_at: metric_timestamp(item),
             window: window.unwrap_or(CUSTOM_WINDOW),
         };
         (text(item, &["describedObject", "name"]).to_owned(), metric)
@@ -285,7 +297,7 @@ mod tests {
         let all = pod_metrics(&answer, "cpu", "").expect("there are metrics");
         let a = PodMetric {
             milli_value: 252,
-            measured: "2026-01-01T00:00:00Z".parse().expect("a time"),
+            measured_at: "2026-01-01T00:00:00Z".parse().expect("a time"),
             window: SignedDuration::from_millis(65_500),
         };
         assert_eq!(all, [("a".to_owned(), a)].into());

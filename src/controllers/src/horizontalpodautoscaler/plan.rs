@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::behavior::History;
-use super::pods::{MeasuredPod, Tolerances, millis};
+use super::pods::{MeasuredPod, Tolerances, parse_milli_value};
 use super::proposal::{Measurement, ProposalContext};
 use crate::context::Key;
 use crate::views::{HorizontalPodAutoscaler, ScalingBehavior, ScalingRules};
@@ -66,8 +66,8 @@ pub(super) struct ScalingPlan {
     /// Reasons and messages of events of type `Warning`.
     pub(super) warnings: Vec<(&'static str, String)>,
     conditions: Vec<Condition>,
-    current: i32,
-    desired: i32,
+    current_replicas: i32,
+    desired_replicas: i32,
     metrics: Value,
     last_scale_time: Value,
     now: Timestamp,
@@ -79,20 +79,20 @@ pub(super) enum ScalingBasis {
     /// A user has scaled the target to zero, which disables autoscaling.
     Disabled,
     /// The target's replicas are below `minReplicas` or above `maxReplicas`. The fields are that limit and the reason for the rescale.
-    Bounds(i32, &'static str),
+    OutOfBounds(i32, &'static str),
     Metrics,
 }
 
 /// Returns which input determines the desired replicas of a target.
-pub(super) fn basis(hpa: &HorizontalPodAutoscaler, current: i32) -> ScalingBasis {
+pub(super) fn scaling_basis(hpa: &HorizontalPodAutoscaler, current: i32) -> ScalingBasis {
     let (min, max) = (hpa.spec.min_replicas.unwrap_or(1), hpa.spec.max_replicas);
     match current {
         0 => ScalingBasis::Disabled,
         n if n > max => {
-            ScalingBasis::Bounds(max, "Current number of replicas above Spec.MaxReplicas")
+            ScalingBasis::OutOfBounds(max, "Current number of replicas above Spec.MaxReplicas")
         }
         n if n < min => {
-            ScalingBasis::Bounds(min, "Current number of replicas below Spec.MinReplicas")
+            ScalingBasis::OutOfBounds(min, "Current number of replicas below Spec.MinReplicas")
         }
         _ => ScalingBasis::Metrics,
     }
@@ -101,7 +101,7 @@ pub(super) fn basis(hpa: &HorizontalPodAutoscaler, current: i32) -> ScalingBasis
 fn tolerances(hpa: &HorizontalPodAutoscaler) -> Tolerances {
     let tolerance_of = |rules: fn(&ScalingBehavior) -> &ScalingRules| {
         let configured = hpa.spec.behavior.as_ref().map(rules);
-        let configured = configured.and_then(|rules| millis(&rules.tolerance));
+        let configured = configured.and_then(|rules| parse_milli_value(&rules.tolerance));
         configured.map_or(TOLERANCE, |milli| milli as f64 / 1000.0)
     };
     Tolerances {
@@ -120,8 +120,8 @@ impl ScalingPlan {
             rescale: None,
             warnings: Vec::new(),
             conditions: serde_json::from_value(status_field("conditions")).unwrap_or_default(),
-            current: number("currentReplicas").unwrap_or(0),
-            desired: number("desiredReplicas").unwrap_or(0),
+            current_replicas: number("currentReplicas").unwrap_or(0),
+            desired_replicas: number("desiredReplicas").unwrap_or(0),
             metrics: status_field("currentMetrics"),
             last_scale_time: status_field("lastScaleTime"),
             now,
@@ -129,7 +129,13 @@ impl ScalingPlan {
     }
 
     /// Sets the condition of this type to the status `True` or `False`.
-    fn set(&mut self, kind: &str, is_true: bool, reason: &str, message: impl Into<String>) {
+    fn set_condition(
+        &mut self,
+        kind: &str,
+        is_true: bool,
+        reason: &str,
+        message: impl Into<String>,
+    ) {
         let existing = self.conditions.iter().position(|c| c.kind == kind);
         let index = existing.unwrap_or_else(|| {
             let new = Condition {
@@ -153,7 +159,7 @@ impl ScalingPlan {
     pub(super) fn record_get_scale_failure(mut self, why: &str) -> ScalingPlan {
         let message =
             format!("the HPA controller was unable to get the target's current scale: {why}");
-        self.set(ABLE_TO_SCALE, false, "FailedGetScale", message);
+        self.set_condition(ABLE_TO_SCALE, false, "FailedGetScale", message);
         self.warnings.push(("FailedGetScale", why.to_owned()));
         self
     }
@@ -168,19 +174,19 @@ impl ScalingPlan {
     ) -> ScalingPlan {
         let current = replicas.spec;
         let message = "the HPA controller was able to get the target's current scale";
-        self.set(ABLE_TO_SCALE, true, "SucceededGetScale", message);
-        history.begin(current, self.now);
-        self.current = current;
+        self.set_condition(ABLE_TO_SCALE, true, "SucceededGetScale", message);
+        history.record_initial_replicas(current, self.now);
+        self.current_replicas = current;
         self.metrics = Value::Null;
-        let (desired, reason) = match basis(hpa, current) {
+        let (desired, reason) = match scaling_basis(hpa, current) {
             ScalingBasis::Disabled => {
                 let message = "scaling is disabled since the replica count of the target is zero";
-                self.set(SCALING_ACTIVE, false, "ScalingDisabled", message);
+                self.set_condition(SCALING_ACTIVE, false, "ScalingDisabled", message);
                 (0, String::new())
             }
-            ScalingBasis::Bounds(desired, reason) => (desired, reason.to_owned()),
+            ScalingBasis::OutOfBounds(desired, reason) => (desired, reason.to_owned()),
             ScalingBasis::Metrics => {
-                let proposed = self.proposed(hpa, replicas, measured);
+                let proposed = self.highest_proposal(hpa, replicas, measured);
                 let Some((proposed, name)) = proposed else {
                     // `desiredReplicas` stays as it is.
                     return self;
@@ -190,16 +196,17 @@ impl ScalingPlan {
                     n if n < current => "All metrics below target".to_owned(),
                     _ => String::new(),
                 };
-                let limited = history.limit(&hpa.spec, (current, proposed), self.now);
-                let (why, message) = limited.stabilized;
-                self.set(ABLE_TO_SCALE, true, why, message);
-                let (why, message) = limited.limit;
-                self.set(SCALING_LIMITED, limited.is_limited, why, message);
+                let limited =
+                    history.record_and_limit_proposal(&hpa.spec, (current, proposed), self.now);
+                let (why, message) = limited.stabilization_reason;
+                self.set_condition(ABLE_TO_SCALE, true, why, message);
+                let (why, message) = limited.limit_reason;
+                self.set_condition(SCALING_LIMITED, limited.is_limited, why, message);
                 (limited.replicas, reason)
             }
         };
         self.conditions.retain(|c| c.kind != "ScaledToZero");
-        self.desired = desired;
+        self.desired_replicas = desired;
         self.rescale = (desired != current).then_some(Rescale {
             replicas: desired,
             reason,
@@ -209,7 +216,7 @@ impl ScalingPlan {
 
     /// The highest number of replicas that a metric proposes, and the name of that metric. `None` if no metric has a proposal, or if a
     /// missing metric could be above its target while the others are below.
-    fn proposed(
+    fn highest_proposal(
         &mut self,
         hpa: &HorizontalPodAutoscaler,
         replicas: Replicas,
@@ -220,7 +227,7 @@ impl ScalingPlan {
             Ok(measured) => measured,
             Err(e) => {
                 let (reason, message) = e.condition;
-                self.set(SCALING_ACTIVE, false, reason, message);
+                self.set_condition(SCALING_ACTIVE, false, reason, message);
                 self.warnings.push(e.event.clone());
                 self.warnings.push((FAILED, e.event.1));
                 return None;
@@ -262,7 +269,7 @@ impl ScalingPlan {
                 "the HPA was unable to compute the replica count: {}",
                 first.cause
             );
-            self.set(SCALING_ACTIVE, false, first.reason, message);
+            self.set_condition(SCALING_ACTIVE, false, first.reason, message);
             let (failed, total) = (failures.len(), hpa.spec.metrics.len());
             let summary = &first.summary;
             let message = format!(
@@ -274,32 +281,32 @@ impl ScalingPlan {
         let (_, name) = highest.as_ref()?;
         let message =
             format!("the HPA was able to successfully calculate a replica count from {name}");
-        self.set(SCALING_ACTIVE, true, "ValidMetricFound", message);
+        self.set_condition(SCALING_ACTIVE, true, "ValidMetricFound", message);
         highest
     }
 
     /// Records that the target was scaled.
-    pub(super) fn scaled(&mut self) {
+    pub(super) fn record_rescale_success(&mut self) {
         let message = format!(
             "the HPA controller was able to update the target scale to {}",
-            self.desired
+            self.desired_replicas
         );
-        self.set(ABLE_TO_SCALE, true, "SucceededRescale", message);
+        self.set_condition(ABLE_TO_SCALE, true, "SucceededRescale", message);
         self.last_scale_time = time_text(self.now).into();
     }
 
     /// Records that the target could not be scaled.
     pub(super) fn record_rescale_failure(&mut self, hpa: &HorizontalPodAutoscaler, why: &str) {
         let message = format!("the HPA controller was unable to update the target scale: {why}");
-        self.set(ABLE_TO_SCALE, false, "FailedUpdateScale", message);
-        self.desired = ScalingPlan::new(hpa, self.now).desired;
+        self.set_condition(ABLE_TO_SCALE, false, "FailedUpdateScale", message);
+        self.desired_replicas = ScalingPlan::new(hpa, self.now).desired_replicas;
     }
 
     /// The merge patch for the status; `None` if the status is up to date.
-    pub(super) fn patch(&self, hpa: &HorizontalPodAutoscaler) -> Option<Value> {
+    pub(super) fn status_patch(&self, hpa: &HorizontalPodAutoscaler) -> Option<Value> {
         let status = json!({
-            "currentReplicas": Some(self.current).filter(|n| *n != 0),
-            "desiredReplicas": self.desired,
+            "currentReplicas": Some(self.current_replicas).filter(|n| *n != 0),
+            "desiredReplicas": self.desired_replicas,
             "currentMetrics": self.metrics,
             "conditions": self.conditions,
             "lastScaleTime": self.last_scale_time,

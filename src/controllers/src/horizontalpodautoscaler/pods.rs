@@ -74,7 +74,7 @@ struct PodCondition {
 }
 
 /// The value of a quantity in thousandths.
-pub(super) fn millis(quantity: &Value) -> Option<i64> {
+pub(super) fn parse_milli_value(quantity: &Value) -> Option<i64> {
     let quantity: Option<Quantity> = match quantity {
         Value::String(text) => text.parse().ok(),
         Value::Number(number) => number.to_string().parse().ok(),
@@ -84,24 +84,24 @@ pub(super) fn millis(quantity: &Value) -> Option<i64> {
 }
 
 impl MeasuredPod {
-    fn ready(&self) -> Option<&PodCondition> {
+    fn ready_condition(&self) -> Option<&PodCondition> {
         self.status.conditions.iter().find(|c| c.kind == "Ready")
     }
 
     /// Whether the pod is running and ready.
     pub(super) fn is_ready(&self) -> bool {
-        self.status.phase == "Running" && self.ready().is_some_and(|c| c.status == "True")
+        self.status.phase == "Running" && self.ready_condition().is_some_and(|c| c.status == "True")
     }
 
     /// Whether the pod is still starting, so that its CPU usage is ignored.
     fn is_starting(&self, metric: &PodMetric, now: Timestamp) -> bool {
-        let (Some(ready), Some(started)) = (self.ready(), self.status.start_time) else {
+        let (Some(ready), Some(started)) = (self.ready_condition(), self.status.start_time) else {
             return true;
         };
         let ready_changed = ready.last_transition_time.unwrap_or(Timestamp::UNIX_EPOCH);
         let is_unready = ready.status == "False";
         if now.duration_since(started) < CPU_INITIALIZATION_PERIOD {
-            return is_unready || metric.measured.duration_since(ready_changed) < metric.window;
+            return is_unready || metric.measured_at.duration_since(ready_changed) < metric.window;
         }
         is_unready && ready_changed.duration_since(started) < INITIAL_READINESS_DELAY
     }
@@ -109,11 +109,12 @@ impl MeasuredPod {
     /// The request for a resource in thousandths: of the named container, or of the whole pod if `container` is empty.
     fn request(&self, resource: &str, container: &str) -> Result<i64, String> {
         let pod = &self.metadata.name;
-        let request_in = |list: &BTreeMap<String, Value>| list.get(resource).and_then(millis);
+        let request_in =
+            |list: &BTreeMap<String, Value>| list.get(resource).and_then(parse_milli_value);
         let pod_level = &self.spec.resources.requests;
         if container.is_empty() && !pod_level.is_empty() {
             let request = request_in(pod_level).or_else(|| {
-                self.containers()
+                self.long_running_containers()
                     .map(|c| request_in(&c.resources.requests))
                     .sum()
             });
@@ -122,7 +123,7 @@ impl MeasuredPod {
         }
         let mut request = 0_i64;
         let mut is_found = container.is_empty();
-        for c in self.containers() {
+        for c in self.long_running_containers() {
             if container.is_empty() || c.name == container {
                 is_found = true;
                 let missing = || {
@@ -138,7 +139,7 @@ impl MeasuredPod {
     }
 
     /// The containers that run as long as the pod does.
-    fn containers(&self) -> impl Iterator<Item = &Container> {
+    fn long_running_containers(&self) -> impl Iterator<Item = &Container> {
         let sidecars = self.spec.init_containers.iter();
         let sidecars = sidecars.filter(|c| c.restart_policy.as_deref() == Some("Always"));
         self.spec.containers.iter().chain(sidecars)
@@ -149,7 +150,7 @@ impl MeasuredPod {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct PodMetric {
     pub(super) milli_value: i64,
-    pub(super) measured: Timestamp,
+    pub(super) measured_at: Timestamp,
     /// The interval over which the value was measured.
     pub(super) window: SignedDuration,
 }
@@ -165,14 +166,14 @@ pub(super) struct Tolerances {
 }
 
 impl Tolerances {
-    pub(super) fn include(&self, ratio: f64) -> bool {
+    pub(super) fn is_within(&self, ratio: f64) -> bool {
         1.0 - self.down <= ratio && ratio <= 1.0 + self.up
     }
 }
 
 /// The target value for the average usage of the pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PodTarget<'a> {
+pub(super) enum PerPodTarget<'a> {
     /// A percentage of the pods' requests for a resource, or of one container's requests if it is named.
     Utilization {
         percent: i32,
@@ -199,17 +200,17 @@ struct Usage {
     average_milli_value: i64,
 }
 
-impl PodTarget<'_> {
+impl PerPodTarget<'_> {
     fn resource(&self) -> &str {
         match self {
-            PodTarget::Utilization { resource, .. } | PodTarget::Average { resource, .. } => {
+            PerPodTarget::Utilization { resource, .. } | PerPodTarget::Average { resource, .. } => {
                 resource
             }
         }
     }
 
     fn requests(&self, pods: &[MeasuredPod]) -> Result<BTreeMap<String, i64>, String> {
-        let PodTarget::Utilization {
+        let PerPodTarget::Utilization {
             resource,
             container,
             ..
@@ -228,7 +229,7 @@ impl PodTarget<'_> {
         requests: &BTreeMap<String, i64>,
     ) -> Result<Usage, String> {
         match *self {
-            PodTarget::Average { milli_value, .. } => {
+            PerPodTarget::Average { milli_value, .. } => {
                 let total: i64 = metrics.values().map(|m| m.milli_value).sum();
                 let average = total / i64::try_from(metrics.len()).unwrap_or(1).max(1);
                 Ok(Usage {
@@ -237,7 +238,7 @@ impl PodTarget<'_> {
                     average_milli_value: average,
                 })
             }
-            PodTarget::Utilization { percent, .. } => {
+            PerPodTarget::Utilization { percent, .. } => {
                 let samples = metrics.iter();
                 let samples: Vec<(i64, i64)> = samples
                     .filter_map(|(pod, m)| Some((m.milli_value, *requests.get(pod)?)))
@@ -259,10 +260,10 @@ impl PodTarget<'_> {
     }
 
     /// The usage that is assumed for a pod without metrics when the other pods use less than the target.
-    fn assumed(&self, request: i64) -> i64 {
+    fn assumed_usage(&self, request: i64) -> i64 {
         match *self {
-            PodTarget::Average { milli_value, .. } => milli_value,
-            PodTarget::Utilization { percent, .. } => {
+            PerPodTarget::Average { milli_value, .. } => milli_value,
+            PerPodTarget::Utilization { percent, .. } => {
                 request.saturating_mul(FULL_UTILIZATION.max(percent.into())) / 100
             }
         }
@@ -273,11 +274,11 @@ impl PodTarget<'_> {
 ///
 /// # Errors
 /// There are no pods with usable metrics, or a request is missing.
-pub(super) fn replicas(
+pub(super) fn propose_replicas(
     pods: &[MeasuredPod],
     mut metrics: PodMetrics,
     current: i32,
-    target: PodTarget<'_>,
+    target: PerPodTarget<'_>,
     tolerances: Tolerances,
     now: Timestamp,
 ) -> Result<PodProposal, String> {
@@ -317,9 +318,9 @@ pub(super) fn replicas(
     let (is_above, is_below) = (usage.ratio > 1.0, usage.ratio < 1.0);
     let counts_unready = is_above && !unready.is_empty();
     if !counts_unready && missing.is_empty() {
-        let is_tolerated = tolerances.include(usage.ratio);
-        let wanted = (usage.ratio * f64::from(ready)).ceil() as i32;
-        return Ok(proposal(if is_tolerated { current } else { wanted }));
+        let is_tolerated = tolerances.is_within(usage.ratio);
+        let desired = (usage.ratio * f64::from(ready)).ceil() as i32;
+        return Ok(proposal(if is_tolerated { current } else { desired }));
     }
     // Pods without metrics get an assumed usage that dampens the change.
     let mut assume = |name: &String, milli_value: i64| {
@@ -335,7 +336,7 @@ pub(super) fn replicas(
         } else if is_below {
             assume(
                 name,
-                target.assumed(requests.get(name).copied().unwrap_or(0)),
+                target.assumed_usage(requests.get(name).copied().unwrap_or(0)),
             );
         }
     }
@@ -343,9 +344,9 @@ pub(super) fn replicas(
         assume(name, 0);
     }
     let ratio = target.usage(&metrics, &requests)?.ratio;
-    let wanted = (ratio * metrics.len() as f64).ceil() as i32;
-    let is_reversed = is_below && ratio > 1.0 || is_above && ratio < 1.0;
-    let is_opposite = ratio < 1.0 && wanted > current || ratio > 1.0 && wanted < current;
-    let keeps_current = tolerances.include(ratio) || is_reversed || is_opposite;
-    Ok(proposal(if keeps_current { current } else { wanted }))
+    let desired = (ratio * metrics.len() as f64).ceil() as i32;
+    let has_direction_changed = is_below && ratio > 1.0 || is_above && ratio < 1.0;
+    let contradicts_ratio = ratio < 1.0 && desired > current || ratio > 1.0 && desired < current;
+    let keeps_current = tolerances.is_within(ratio) || has_direction_changed || contradicts_ratio;
+    Ok(proposal(if keeps_current { current } else { desired }))
 }

@@ -5,7 +5,7 @@ use kontiki_api::Quantity;
 use kontiki_api::object::{get, int, list, text};
 use serde_json::{Value, json};
 
-use super::pods::{self, MeasuredPod, PodMetrics, PodTarget, Tolerances, millis};
+use super::pods::{self, MeasuredPod, PerPodTarget, PodMetrics, Tolerances, parse_milli_value};
 
 /// The measured value of a metric.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,7 +38,7 @@ pub(super) struct Proposal {
 
 /// The reason why a metric has no proposal.
 #[derive(Debug, PartialEq)]
-pub(super) struct Failure {
+pub(super) struct MetricFailure {
     /// The reason of the event and of the condition.
     pub(super) reason: &'static str,
     pub(super) cause: String,
@@ -104,17 +104,17 @@ impl ProposalContext<'_> {
         &self,
         metric: &Value,
         measured: Result<Measurement, String>,
-    ) -> Result<Proposal, Failure> {
+    ) -> Result<Proposal, MetricFailure> {
         let field = source_field(metric);
         let source = &metric[field];
-        let failure = |reason, cause: String, summary: String| Failure {
+        let failure = |reason, cause: String, summary: String| MetricFailure {
             reason,
             cause,
             summary,
         };
         match field {
             "resource" | "containerResource" => {
-                let proposal = self.for_resource(field, source, measured);
+                let proposal = self.propose_for_resource(field, source, measured);
                 proposal.map_err(|cause| match field {
                     "resource" => {
                         let summary = format!(
@@ -131,11 +131,11 @@ impl ProposalContext<'_> {
                     }
                 })
             }
-            "pods" => self.for_pods(source, measured).map_err(|cause| {
+            "pods" => self.propose_for_pods(source, measured).map_err(|cause| {
                 let summary = format!("failed to get pods metric value: {cause}");
                 failure("FailedGetPodsMetric", cause, summary)
             }),
-            "object" => self.for_object(source, measured).map_err(|cause| {
+            "object" => self.propose_for_object(source, measured).map_err(|cause| {
                 let is_value = text(source, &["target", "type"]) == "Value";
                 let name = text(source, &["metric", "name"]);
                 let detail = if is_value {
@@ -146,16 +146,18 @@ impl ProposalContext<'_> {
                 let summary = format!("failed to get object metric value: {detail}{cause}");
                 failure("FailedGetObjectMetric", cause, summary)
             }),
-            "external" => self.for_external(source, measured).map_err(|cause| {
-                let name = text(source, &["metric", "name"]);
-                let detail = match get(source, &["target", "averageValue"]) {
-                    Some(_) => format!("failed to get {name} external metric"),
-                    None => format!("failed to get external metric {name}"),
-                };
-                let summary =
-                    format!("failed to get {name} external metric value: {detail}: {cause}");
-                failure("FailedGetExternalMetric", cause, summary)
-            }),
+            "external" => self
+                .propose_for_external(source, measured)
+                .map_err(|cause| {
+                    let name = text(source, &["metric", "name"]);
+                    let detail = match get(source, &["target", "averageValue"]) {
+                        Some(_) => format!("failed to get {name} external metric"),
+                        None => format!("failed to get external metric {name}"),
+                    };
+                    let summary =
+                        format!("failed to get {name} external metric value: {detail}: {cause}");
+                    failure("FailedGetExternalMetric", cause, summary)
+                }),
             _ => {
                 let why = format!("unknown metric source type {:?}", text(metric, &["type"]));
                 Err(failure("InvalidMetricSourceType", why.clone(), why))
@@ -163,18 +165,18 @@ impl ProposalContext<'_> {
         }
     }
 
-    fn for_resource(
+    fn propose_for_resource(
         &self,
         field: &str,
         source: &Value,
         measured: Result<Measurement, String>,
     ) -> Result<Proposal, String> {
         let (resource, container) = (text(source, &["name"]), text(source, &["container"]));
-        let average = get(source, &["target", "averageValue"]).and_then(millis);
+        let average = get(source, &["target", "averageValue"]).and_then(parse_milli_value);
         let percent = int(source, &["target", "averageUtilization"]);
         let (target, target_kind) = match (average, percent) {
             (Some(milli_value), _) => (
-                PodTarget::Average {
+                PerPodTarget::Average {
                     milli_value,
                     resource,
                 },
@@ -183,7 +185,7 @@ impl ProposalContext<'_> {
             (None, Some(percent)) => {
                 let percent = i32::try_from(percent).unwrap_or(i32::MAX);
                 (
-                    PodTarget::Utilization {
+                    PerPodTarget::Utilization {
                         percent,
                         resource,
                         container,
@@ -202,7 +204,9 @@ impl ProposalContext<'_> {
                 "unable to get metrics for resource {resource}: {why}"
             ))
         })?;
-        let proposal = self.by_pods(measured, target).map_err(failed)?;
+        let proposal = self
+            .propose_from_pod_metrics(measured, target)
+            .map_err(failed)?;
         let mut current =
             json!({"averageValue": usage_text(resource, proposal.average_milli_value)});
         if let Some(utilization) = proposal.utilization {
@@ -229,15 +233,15 @@ impl ProposalContext<'_> {
         })
     }
 
-    fn by_pods(
+    fn propose_from_pod_metrics(
         &self,
         measured: Measurement,
-        target: PodTarget<'_>,
+        target: PerPodTarget<'_>,
     ) -> Result<pods::PodProposal, String> {
         let Measurement::Pods(metrics) = measured else {
             return Err("the measurement is not a Pods metric".into());
         };
-        pods::replicas(
+        pods::propose_replicas(
             self.pods,
             metrics,
             self.spec_replicas,
@@ -247,19 +251,19 @@ impl ProposalContext<'_> {
         )
     }
 
-    fn for_pods(
+    fn propose_for_pods(
         &self,
         source: &Value,
         measured: Result<Measurement, String>,
     ) -> Result<Proposal, String> {
         let name = text(source, &["metric", "name"]);
         let measured = measured.map_err(|why| format!("unable to get metric {name}: {why}"))?;
-        let milli_value = get(source, &["target", "averageValue"]).and_then(millis);
-        let target = PodTarget::Average {
+        let milli_value = get(source, &["target", "averageValue"]).and_then(parse_milli_value);
+        let target = PerPodTarget::Average {
             milli_value: milli_value.unwrap_or(0),
             resource: "",
         };
-        let proposal = self.by_pods(measured, target)?;
+        let proposal = self.propose_from_pod_metrics(measured, target)?;
         let current = json!({"averageValue": milli_text(proposal.average_milli_value)});
         Ok(Proposal {
             replicas: proposal.replicas,
@@ -268,7 +272,7 @@ impl ProposalContext<'_> {
         })
     }
 
-    fn for_object(
+    fn propose_for_object(
         &self,
         source: &Value,
         measured: Result<Measurement, String>,
@@ -276,7 +280,7 @@ impl ProposalContext<'_> {
         let name = text(source, &["metric", "name"]);
         let object = &source["describedObject"];
         let kind = text(object, &["kind"]);
-        let target = |key: &str| get(source, &["target", key]).and_then(millis);
+        let target = |key: &str| get(source, &["target", key]).and_then(parse_milli_value);
         let has_target_type = |kind: &str| text(source, &["target", "type"]) == kind;
         let value = target("value").filter(|_| has_target_type("Value"));
         let average = target("averageValue").filter(|_| has_target_type("AverageValue"));
@@ -296,12 +300,13 @@ impl ProposalContext<'_> {
         };
         let (replicas, current, name) = match value {
             Some(target) => {
-                let replicas = self.by_ratio(usage as f64 / target as f64)?;
+                let replicas = self.replicas_for_value_target(usage as f64 / target as f64)?;
                 let name = format!("{kind} metric {name}");
                 (replicas, json!({"value": milli_text(usage)}), name)
             }
             None => {
-                let (replicas, usage) = self.by_average(usage, average.unwrap_or(0));
+                let (replicas, usage) =
+                    self.replicas_for_average_target(usage, average.unwrap_or(0));
                 let selector = selector_text(get(source, &["metric", "selector"]));
                 let name = format!("external metric {name}({selector})");
                 (replicas, json!({"averageValue": milli_text(usage)}), name)
@@ -316,14 +321,14 @@ impl ProposalContext<'_> {
         })
     }
 
-    fn for_external(
+    fn propose_for_external(
         &self,
         source: &Value,
         measured: Result<Measurement, String>,
     ) -> Result<Proposal, String> {
         let name = text(source, &["metric", "name"]);
         let selector = selector_text(get(source, &["metric", "selector"]));
-        let target = |key: &str| get(source, &["target", key]).and_then(millis);
+        let target = |key: &str| get(source, &["target", key]).and_then(parse_milli_value);
         let (average, value) = (target("averageValue"), target("value"));
         if average.or(value).is_none() {
             let why = "invalid external metric source: neither a value target nor an average value target was set";
@@ -341,12 +346,12 @@ impl ProposalContext<'_> {
         };
         let (replicas, current) = match average {
             Some(target) => {
-                let (replicas, usage) = self.by_average(usage, target);
+                let (replicas, usage) = self.replicas_for_average_target(usage, target);
                 (replicas, json!({"averageValue": milli_text(usage)}))
             }
             None => {
                 let target = value.unwrap_or(0);
-                let replicas = self.by_ratio(usage as f64 / target as f64)?;
+                let replicas = self.replicas_for_value_target(usage as f64 / target as f64)?;
                 (replicas, json!({"value": milli_text(usage)}))
             }
         };
@@ -359,11 +364,11 @@ impl ProposalContext<'_> {
     }
 
     /// The replicas for a `Value` target: the number of ready pods, scaled by the usage ratio.
-    fn by_ratio(&self, ratio: f64) -> Result<i32, String> {
+    fn replicas_for_value_target(&self, ratio: f64) -> Result<i32, String> {
         if self.spec_replicas == 0 {
             return Ok(to_replicas(ratio));
         }
-        if self.tolerances.include(ratio) {
+        if self.tolerances.is_within(ratio) {
             return Ok(self.spec_replicas);
         }
         if self.pods.is_empty() {
@@ -375,10 +380,10 @@ impl ProposalContext<'_> {
     }
 
     /// The replicas for an `AverageValue` target, and the current value per pod.
-    fn by_average(&self, usage: i64, target: i64) -> (i32, i64) {
+    fn replicas_for_average_target(&self, usage: i64, target: i64) -> (i32, i64) {
         let (usage, target) = (usage as f64, target as f64);
         let current = f64::from(self.status_replicas);
-        let is_tolerated = self.tolerances.include(usage / (target * current));
+        let is_tolerated = self.tolerances.is_within(usage / (target * current));
         let replicas = if is_tolerated {
             self.status_replicas
         } else {

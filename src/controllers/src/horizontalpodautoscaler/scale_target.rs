@@ -16,7 +16,7 @@ const CONFLICT_RETRIES_MAX: usize = 5;
 ///
 /// # Errors
 /// Upstream's message for an unknown kind, or for an invalid `apiVersion`.
-pub(crate) fn resource(
+pub(crate) fn resolve_resource(
     definitions: &Informer<CustomResourceDefinition>,
     api_version: &str,
     kind: &str,

@@ -56,7 +56,7 @@ impl Indexes {
     }
 
     /// The number of indexes that both sets have.
-    pub(super) fn overlap(&self, other: &Indexes) -> i32 {
+    pub(super) fn intersection_len(&self, other: &Indexes) -> i32 {
         let (mut a, mut b) = (self.0.iter().peekable(), other.0.iter().peekable());
         let mut count = 0;
         while let (Some(&&(first, last)), Some(&&(other_first, other_last))) = (a.peek(), b.peek())
@@ -73,7 +73,7 @@ impl Indexes {
     }
 
     /// The first `count` indexes below `completions` that the set does not have.
-    pub(super) fn missing(&self, count: usize, completions: i32) -> Vec<i32> {
+    pub(super) fn first_missing(&self, count: usize, completions: i32) -> Vec<i32> {
         let starts = std::iter::once(0).chain(self.0.iter().map(|(_, last)| last + 1));
         let ends = self.0.iter().map(|(first, _)| *first);
         let gaps = starts.zip(ends.chain([completions]));
@@ -108,17 +108,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_and_sets_agree() {
+    fn sets_are_parsed_formatted_and_combined() {
         let set = Indexes::parse("1,3-5,x,6,9-20", 12);
         assert_eq!((set.to_string().as_str(), set.len()), ("1,3-6,9-11", 8));
         let numbers: Indexes = [11, 1, 4, 3, 6, 5, 9, 10].into_iter().collect();
         assert_eq!(set, numbers);
-        assert_eq!(set.missing(3, 12), [0, 2, 7]);
-        assert_eq!(set.missing(9, 12), [0, 2, 7, 8]);
-        assert_eq!(Indexes::default().missing(2, 1), [0]);
+        assert_eq!(set.first_missing(3, 12), [0, 2, 7]);
+        assert_eq!(set.first_missing(9, 12), [0, 2, 7, 8]);
+        assert_eq!(Indexes::default().first_missing(2, 1), [0]);
         let contained: Vec<i32> = (-1..13).filter(|i| set.contains(*i)).collect();
         assert_eq!(contained, [1, 3, 4, 5, 6, 9, 10, 11]);
-        assert_eq!(set.overlap(&Indexes::parse("0-3,5,10-30", 100)), 5);
+        assert_eq!(set.intersection_len(&Indexes::parse("0-3,5,10-30", 100)), 5);
         assert_eq!(set.union(&Indexes::parse("2,7-8", 12)).to_string(), "1-11");
         assert_eq!(Indexes::parse("2,3", 12).to_string(), "2,3");
     }

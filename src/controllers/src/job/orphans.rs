@@ -6,8 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_reconcile::{Action, CallError, Client, Event, Informer, Reconciler, WorkQueue, run};
 
-use super::pods::is_tracked;
-use super::remove_finalizer;
+use super::pods::has_tracking_finalizer;
+use super::remove_tracking_finalizer;
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::pods_controlled_by;
 use crate::views::{Job, Pod};
@@ -31,16 +31,16 @@ pub(super) fn start(
     let (q, j) = (queue.clone(), jobs.clone());
     pods.add_event_handler(move |e| {
         let pod = e.object();
-        if !matches!(e, Event::Deleted(_)) && is_tracked(pod) && is_orphan(&j, pod) {
+        if !matches!(e, Event::Deleted(_)) && has_tracking_finalizer(pod) && is_orphan(&j, pod) {
             q.add(key_of(&pod.metadata));
         }
     });
     let (q, p) = (queue.clone(), pods.clone());
     jobs.add_event_handler(move |e| {
         let job = e.object();
-        if matches!(e, Event::Deleted(_)) || job.finished().is_some() {
+        if matches!(e, Event::Deleted(_)) || job.finished_condition().is_some() {
             let pods = pods_controlled_by(&p, &job.metadata.uid);
-            for pod in pods.iter().filter(|p| is_tracked(p)) {
+            for pod in pods.iter().filter(|p| has_tracking_finalizer(p)) {
                 q.add(key_of(&pod.metadata));
             }
         }
@@ -64,7 +64,7 @@ fn is_orphan(jobs: &Informer<Job>, pod: &Pod) -> bool {
     }
     let job = jobs.get(&m.namespace, &owner.name);
     job.filter(|j| j.metadata.uid == owner.uid)
-        .is_none_or(|j| !j.is_managed_externally() && j.finished().is_some())
+        .is_none_or(|j| !j.is_managed_externally() && j.finished_condition().is_some())
 }
 
 #[async_trait]
@@ -78,7 +78,7 @@ impl Reconciler<Key> for OrphanController {
         if let Some(pod) = self.pods.get(&key.0, &key.1)
             && is_orphan(&self.jobs, &pod)
         {
-            remove_finalizer(&self.client, &self.pods, &pod).await?;
+            remove_tracking_finalizer(&self.client, &self.pods, &pod).await?;
         }
         Ok(Action::AwaitChange)
     }

@@ -12,13 +12,13 @@ use jiff::Timestamp;
 use kontiki_api::object::time_text;
 
 use super::indexes::Indexes;
-use super::pods::{JobPods, index, is_tracked, to_i32};
-use super::policies::{self, Failure};
+use super::pods::{JobPods, completion_index, has_tracking_finalizer, to_i32};
+use super::policies::{self, FailureEffect};
 use crate::controller_utils::sort_for_deletion;
 use crate::views::{Job, JobCondition, JobStatus, Pod};
 
 /// The maximum number of pods that one reconciliation creates or deletes (upstream's `MaxPodCreateDeletePerSync`).
-const BURST: usize = 500;
+const PODS_PER_SYNC_MAX: usize = 500;
 /// The maximum number of pods in `status.uncountedTerminatedPods` (upstream's `MaxUncountedPods`).
 const UNCOUNTED_MAX: usize = 500;
 
@@ -49,7 +49,7 @@ impl Outcome {
 
     /// The types of the interim condition, set as soon as the outcome is certain, and of the final condition, set when all pods have
     /// terminated.
-    fn conditions(&self) -> [&'static str; 2] {
+    fn condition_types(&self) -> [&'static str; 2] {
         if self.is_success {
             ["SuccessCriteriaMet", "Complete"]
         } else {
@@ -72,9 +72,9 @@ pub(super) struct NewPod {
 pub(super) enum Command {
     Create(Vec<NewPod>),
     /// Delete pods and keep their tracking finalizers, so that they count as failed.
-    Delete(Vec<Arc<Pod>>),
+    DeleteAsFailed(Vec<Arc<Pod>>),
     /// Remove the tracking finalizers of pods and delete them, so that they do not count as failed.
-    Discard(Vec<Arc<Pod>>),
+    DeleteUncounted(Vec<Arc<Pod>>),
 }
 
 impl Command {
@@ -82,9 +82,9 @@ impl Command {
     pub(super) fn reaches_burst_limit(&self) -> bool {
         let pods = match self {
             Command::Create(new) => new.len(),
-            Command::Delete(pods) | Command::Discard(pods) => pods.len(),
+            Command::DeleteAsFailed(pods) | Command::DeleteUncounted(pods) => pods.len(),
         };
-        pods >= BURST
+        pods >= PODS_PER_SYNC_MAX
     }
 }
 
@@ -107,16 +107,18 @@ pub(super) fn outcome(pods: &JobPods<'_>, now: Timestamp) -> Option<Outcome> {
         return Outcome::failure(&c.reason, &*c.message);
     }
     let failed = pods.all.iter().filter(|p| pods.is_failed(p));
-    let mut failures = failed.map(|p| pods.failure(p));
-    if let Some(Failure::FailsJob(message)) = failures.find(|f| matches!(f, Failure::FailsJob(_))) {
+    let mut failures = failed.map(|p| pods.failure_effect(p));
+    if let Some(FailureEffect::FailsJob(message)) =
+        failures.find(|f| matches!(f, FailureEffect::FailsJob(_)))
+    {
         return Outcome::failure("PodFailurePolicy", message);
     }
     let limit = spec.backoff_limit.unwrap_or(i32::MAX);
-    if pods.failed > limit || restarts(pods) >= limit.max(1) {
+    if pods.failed > limit || container_restarts(pods) >= limit.max(1) {
         let message = "Job has reached the specified backoff limit";
         return Outcome::failure("BackoffLimitExceeded", message);
     }
-    if deadline(job, now) == Some(Duration::ZERO) {
+    if time_until_deadline(job, now) == Some(Duration::ZERO) {
         let message = "Job was active longer than specified deadline";
         return Outcome::failure("DeadlineExceeded", message);
     }
@@ -130,7 +132,7 @@ pub(super) fn outcome(pods: &JobPods<'_>, now: Timestamp) -> Option<Outcome> {
             return Outcome::failure("FailedIndexes", "Job has failed indexes");
         }
     }
-    if let Some(message) = policies::success(job, &pods.succeeded_indexes) {
+    if let Some(message) = policies::match_success_policy(job, &pods.succeeded_indexes) {
         return Outcome::success("SuccessPolicy", message);
     }
     let is_complete = match spec.completions {
@@ -145,14 +147,14 @@ pub(super) fn outcome(pods: &JobPods<'_>, now: Timestamp) -> Option<Outcome> {
 }
 
 /// The number of container restarts in the active pods, if the restart policy is `OnFailure`.
-fn restarts(pods: &JobPods<'_>) -> i32 {
+fn container_restarts(pods: &JobPods<'_>) -> i32 {
     let running = pods.all.iter().filter(|p| !p.is_terminated());
     let restarts = running.filter_map(|p| p.job.as_ref().map(|j| j.restarts_on_failure));
     restarts.fold(0, i32::saturating_add)
 }
 
 /// The time until the deadline of a running Job.
-fn deadline(job: &Job, now: Timestamp) -> Option<Duration> {
+fn time_until_deadline(job: &Job, now: Timestamp) -> Option<Duration> {
     let seconds = job
         .spec
         .active_deadline_seconds
@@ -176,7 +178,7 @@ pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Time
         return if pods.active.is_empty() {
             PodPlan::default()
         } else {
-            plan_of(Command::Delete(pods.active.clone()))
+            plan_of(Command::DeleteAsFailed(pods.active.clone()))
         };
     }
     if job.metadata.is_deleting() {
@@ -184,27 +186,27 @@ pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Time
     }
     let active = to_i32(pods.active.len());
     let parallelism = job.spec.parallelism.unwrap_or(1);
-    let wanted = match job.spec.completions {
+    let desired = match job.spec.completions {
         _ if job.spec.suspend => 0,
         Some(completions) => (completions - pods.succeeded).clamp(0, parallelism),
         // Once a pod has succeeded, the other pods keep running and are not replaced.
         None if pods.succeeded > 0 => active,
         None => parallelism,
     };
-    let surplus = usize::try_from(active - wanted).unwrap_or(0);
+    let surplus = usize::try_from(active - desired).unwrap_or(0);
     let mut discarded = surplus_pods(pods, surplus, now);
     if !discarded.is_empty() {
-        discarded.truncate(BURST);
-        return plan_of(Command::Discard(discarded));
+        discarded.truncate(PODS_PER_SYNC_MAX);
+        return plan_of(Command::DeleteUncounted(discarded));
     }
-    let deadline = deadline(job, now);
+    let deadline = time_until_deadline(job, now);
     let terminating = if pods.replaces_only_terminated_pods() {
         pods.terminating
     } else {
         0
     };
-    let missing = usize::try_from(wanted - active - terminating).unwrap_or(0);
-    let (new, backoff) = new_pods(pods, missing.min(BURST), now);
+    let missing = usize::try_from(desired - active - terminating).unwrap_or(0);
+    let (new, backoff) = new_pods(pods, missing.min(PODS_PER_SYNC_MAX), now);
     PodPlan {
         command: (!new.is_empty()).then_some(Command::Create(new)),
         requeue_after: backoff.into_iter().chain(deadline).min(),
@@ -216,13 +218,13 @@ fn surplus_pods(pods: &JobPods<'_>, surplus: usize, now: Timestamp) -> Vec<Arc<P
     let mut ranked = pods.active.clone();
     let (mut discarded, mut kept) = (Vec::new(), Vec::new());
     if pods.job.is_indexed() {
-        let indexes: HashSet<_> = ranked.iter().map(|p| index(p)).collect();
+        let indexes: HashSet<_> = ranked.iter().map(|p| completion_index(p)).collect();
         if surplus > 0 || indexes.len() < ranked.len() {
             sort_for_deletion(&mut ranked, &[], now);
         }
         let mut seen = HashSet::new();
         for pod in ranked.iter().rev() {
-            if pods.is_valid(pod) && seen.insert(index(pod)) {
+            if pods.has_valid_index(pod) && seen.insert(completion_index(pod)) {
                 kept.push(pod.clone());
             } else {
                 discarded.push(pod.clone());
@@ -253,16 +255,20 @@ fn new_pods(pods: &JobPods<'_>, count: usize, now: Timestamp) -> (Vec<NewPod>, O
     if !pods.job.is_indexed() {
         return (vec![NewPod::default(); count], None);
     }
-    let active: Indexes = pods.active.iter().filter_map(|p| index(p)).collect();
-    let mut taken = pods.succeeded_indexes.union(&active);
+    let active: Indexes = pods
+        .active
+        .iter()
+        .filter_map(|p| completion_index(p))
+        .collect();
+    let mut unavailable_indexes = pods.succeeded_indexes.union(&active);
     if pods.replaces_only_terminated_pods() {
-        taken = taken.union(&pods.terminating_indexes());
+        unavailable_indexes = unavailable_indexes.union(&pods.terminating_indexes());
     }
     if let Some(failed) = &pods.failed_indexes {
-        taken = taken.union(failed);
+        unavailable_indexes = unavailable_indexes.union(failed);
     }
     let (mut new, mut backoff) = (Vec::new(), None);
-    for index in taken.missing(count, pods.completions()) {
+    for index in unavailable_indexes.first_missing(count, pods.completions()) {
         let delay = pods.index_backoff(index, now);
         if has_limit_per_index && !delay.is_zero() {
             backoff = backoff.into_iter().chain([delay]).min();
@@ -284,7 +290,7 @@ fn failures_of_index(pods: &JobPods<'_>, index: i32) -> (i32, i32) {
     let counts = pod.job.as_ref();
     let (counted, ignored) =
         counts.map_or((0, 0), |j| (j.index_failures, j.index_ignored_failures));
-    if pods.failure(pod) == Failure::Ignored {
+    if pods.failure_effect(pod) == FailureEffect::Ignored {
         (counted, ignored.saturating_add(1))
     } else {
         (counted.saturating_add(1), ignored)
@@ -296,13 +302,13 @@ fn failures_of_index(pods: &JobPods<'_>, index: i32) -> (i32, i32) {
 pub(super) struct JobStatusUpdate {
     pub(super) status: JobStatus,
     /// Pods whose finalizers can be removed.
-    pub(super) counted: Vec<Arc<Pod>>,
+    pub(super) finalizers_to_remove: Vec<Arc<Pod>>,
     /// Whether the condition `Suspended` has changed.
     pub(super) suspension_changed: bool,
 }
 
 /// Counts the pods that have terminated, and sets the conditions.
-pub(super) fn track(
+pub(super) fn plan_status(
     pods: &JobPods<'_>,
     outcome: Option<&Outcome>,
     now: Timestamp,
@@ -316,7 +322,7 @@ pub(super) fn track(
     if status.start_time.is_none() && !job.spec.suspend {
         status.start_time = Some(time.clone());
     }
-    let counted = count(pods, outcome, &mut status);
+    let counted = count_terminated_pods(pods, outcome, &mut status);
     let mut suspension_changed = false;
     match outcome {
         None if !job.metadata.is_deleting() => {
@@ -324,7 +330,7 @@ pub(super) fn track(
         }
         None => {}
         Some(outcome) => {
-            let [interim_kind, final_kind] = outcome.conditions();
+            let [interim_kind, final_kind] = outcome.condition_types();
             let text = (&*outcome.reason, &*outcome.message);
             set_condition(&mut status.conditions, (interim_kind, "True"), text, &time);
             let uncounted = status.uncounted_terminated_pods.iter();
@@ -343,20 +349,24 @@ pub(super) fn track(
     }
     JobStatusUpdate {
         status,
-        counted,
+        finalizers_to_remove: counted,
         suspension_changed,
     }
 }
 
 /// Moves pods without a finalizer from `uncountedTerminatedPods` to the counters, and adds newly terminated pods to that list. Returns the
 /// pods whose finalizers can be removed afterwards.
-fn count(pods: &JobPods<'_>, outcome: Option<&Outcome>, status: &mut JobStatus) -> Vec<Arc<Pod>> {
+fn count_terminated_pods(
+    pods: &JobPods<'_>,
+    outcome: Option<&Outcome>,
+    status: &mut JobStatus,
+) -> Vec<Arc<Pod>> {
     let job = pods.job;
     let mut uncounted = status.uncounted_terminated_pods.take().unwrap_or_default();
     let tracked: HashSet<&String> = pods
         .all
         .iter()
-        .filter(|p| is_tracked(p))
+        .filter(|p| has_tracking_finalizer(p))
         .map(|p| &p.metadata.uid)
         .collect();
     for (list, counter) in [
@@ -380,9 +390,9 @@ fn count(pods: &JobPods<'_>, outcome: Option<&Outcome>, status: &mut JobStatus) 
     let by_index: BTreeMap<_, _> = pods
         .all
         .iter()
-        .filter(|p| is_tracked(p))
+        .filter(|p| has_tracking_finalizer(p))
         .enumerate()
-        .map(|(i, p)| ((index(p), i), p))
+        .map(|(i, p)| ((completion_index(p), i), p))
         .collect();
     for pod in by_index.into_values() {
         if new_indexes.len() + uncounted.succeeded.len() + uncounted.failed.len() >= UNCOUNTED_MAX {
@@ -391,7 +401,7 @@ fn count(pods: &JobPods<'_>, outcome: Option<&Outcome>, status: &mut JobStatus) 
         let has_succeeded = pod.phase == "Succeeded";
         let is_failed = pods.is_failed(pod);
         let waits_for_replacement = || {
-            index(pod)
+            completion_index(pod)
                 .and_then(|i| pods.failed_pods_to_replace.get(&i))
                 .is_some_and(|p| p.metadata.uid == pod.metadata.uid)
         };
@@ -401,17 +411,17 @@ fn count(pods: &JobPods<'_>, outcome: Option<&Outcome>, status: &mut JobStatus) 
         }
         counted.push(pod.clone());
         let uid = &pod.metadata.uid;
-        if listed.contains(uid) || !pods.is_valid(pod) {
+        if listed.contains(uid) || !pods.has_valid_index(pod) {
             continue;
         }
         if has_succeeded {
-            match index(pod).filter(|_| job.is_indexed()) {
+            match completion_index(pod).filter(|_| job.is_indexed()) {
                 Some(index) if completed.contains(index) => {}
                 Some(index) => new_indexes.push(index),
                 None => uncounted.succeeded.push(uid.clone()),
             }
         } else if (is_failed || outcome.is_some_and(|o| !o.is_success))
-            && pods.failure(pod) != Failure::Ignored
+            && pods.failure_effect(pod) != FailureEffect::Ignored
         {
             // When a Job has failed, each pod that has not terminated counts as failed.
             uncounted.failed.push(uid.clone());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::indexes::Indexes;
-use super::policies::{Failure, failure};
+use super::policies::{FailureEffect, match_failure_policy};
 use crate::views::job::TRACKING_FINALIZER;
 use crate::views::{Job, Pod};
 
@@ -17,7 +17,7 @@ const BACKOFF_MIN: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
 /// Whether a pod still has the tracking finalizer, because its Job has not counted it yet.
-pub(super) fn is_tracked(pod: &Pod) -> bool {
+pub(super) fn has_tracking_finalizer(pod: &Pod) -> bool {
     let mut finalizers = pod.metadata.finalizers.iter();
     finalizers.any(|f| f == TRACKING_FINALIZER)
 }
@@ -26,7 +26,7 @@ pub(super) fn is_tracked(pod: &Pod) -> bool {
 pub(super) struct JobPods<'a> {
     pub(super) job: &'a Job,
     pub(super) all: &'a [Arc<Pod>],
-    deleted: &'a HashSet<String>,
+    expected_deletions: &'a HashSet<String>,
     /// Pods that run or will run.
     pub(super) active: Vec<Arc<Pod>>,
     /// The number of pods that are being deleted and have not terminated.
@@ -45,12 +45,16 @@ pub(super) struct JobPods<'a> {
 }
 
 impl<'a> JobPods<'a> {
-    /// `deleted` has the uids of deleted pods that the informer still shows as running.
-    pub(super) fn new(job: &'a Job, all: &'a [Arc<Pod>], deleted: &'a HashSet<String>) -> Self {
+    /// `expected_deletions` has the uids of deleted pods that the informer still shows as running.
+    pub(super) fn new(
+        job: &'a Job,
+        all: &'a [Arc<Pod>],
+        expected_deletions: &'a HashSet<String>,
+    ) -> Self {
         let mut pods = JobPods {
             job,
             all,
-            deleted,
+            expected_deletions,
             active: Vec::new(),
             terminating: 0,
             succeeded: job.status.succeeded,
@@ -66,11 +70,11 @@ impl<'a> JobPods<'a> {
                 pods.active.push(pod.clone());
             }
         }
-        pods.count();
+        pods.count_succeeded_and_failed();
         pods
     }
 
-    fn count(&mut self) {
+    fn count_succeeded_and_failed(&mut self) {
         let status = &self.job.status;
         let uncounted = status.uncounted_terminated_pods.as_ref();
         let uncounted_succeeded: HashSet<&String> =
@@ -81,26 +85,28 @@ impl<'a> JobPods<'a> {
         let mut new_succeeded = Vec::new();
         let mut failed_indexes = Vec::new();
         let all = self.all;
-        for pod in all.iter().filter(|p| is_tracked(p)) {
-            if !self.is_valid(pod) {
+        for pod in all.iter().filter(|p| has_tracking_finalizer(p)) {
+            if !self.has_valid_index(pod) {
                 continue;
             }
             if pod.phase == "Succeeded" {
                 if !uncounted_succeeded.contains(&pod.metadata.uid) {
                     self.succeeded += 1;
                 }
-                new_succeeded.extend(index(pod));
+                new_succeeded.extend(completion_index(pod));
             } else if self.is_failed(pod) {
-                let failure = self.failure(pod);
-                if failure != Failure::Ignored && !uncounted_failed.contains(&pod.metadata.uid) {
+                let failure = self.failure_effect(pod);
+                if failure != FailureEffect::Ignored
+                    && !uncounted_failed.contains(&pod.metadata.uid)
+                {
                     self.failed += 1;
                 }
                 let is_exhausted = self.job.spec.backoff_limit_per_index.is_some_and(|limit| {
                     let failures = pod.job.as_ref().map_or(0, |j| j.index_failures);
-                    failure != Failure::Ignored && failures >= limit
+                    failure != FailureEffect::Ignored && failures >= limit
                 });
-                if failure == Failure::FailsIndex || is_exhausted {
-                    failed_indexes.extend(index(pod));
+                if failure == FailureEffect::FailsIndex || is_exhausted {
+                    failed_indexes.extend(completion_index(pod));
                 }
             }
         }
@@ -120,11 +126,16 @@ impl<'a> JobPods<'a> {
     }
 
     fn find_pods_to_replace(&mut self) {
-        let active: HashSet<i32> = self.active.iter().filter_map(|p| index(p)).collect();
+        let active: HashSet<i32> = self
+            .active
+            .iter()
+            .filter_map(|p| completion_index(p))
+            .collect();
         let failed_indexes = self.failed_indexes.clone().unwrap_or_default();
         let all = self.all;
-        for pod in all.iter().filter(|p| is_tracked(p)) {
-            let Some(index) = index(pod).filter(|_| self.is_valid(pod) && self.is_failed(pod))
+        for pod in all.iter().filter(|p| has_tracking_finalizer(p)) {
+            let Some(index) =
+                completion_index(pod).filter(|_| self.has_valid_index(pod) && self.is_failed(pod))
             else {
                 continue;
             };
@@ -156,12 +167,12 @@ impl<'a> JobPods<'a> {
     }
 
     /// Whether a pod can be counted. A pod of an indexed Job needs an index below `completions`.
-    pub(super) fn is_valid(&self, pod: &Pod) -> bool {
-        !self.job.is_indexed() || index(pod).is_some_and(|i| i < self.completions())
+    pub(super) fn has_valid_index(&self, pod: &Pod) -> bool {
+        !self.job.is_indexed() || completion_index(pod).is_some_and(|i| i < self.completions())
     }
 
     fn is_deleting(&self, pod: &Pod) -> bool {
-        pod.metadata.is_deleting() || self.deleted.contains(&pod.metadata.uid)
+        pod.metadata.is_deleting() || self.expected_deletions.contains(&pod.metadata.uid)
     }
 
     /// Whether terminating pods are replaced only when they have terminated.
@@ -180,15 +191,15 @@ impl<'a> JobPods<'a> {
     }
 
     /// Applies the pod failure policy to a failed pod.
-    pub(super) fn failure(&self, pod: &Pod) -> Failure {
-        failure(self.job.spec.pod_failure_policy.as_ref(), pod)
+    pub(super) fn failure_effect(&self, pod: &Pod) -> FailureEffect {
+        match_failure_policy(self.job.spec.pod_failure_policy.as_ref(), pod)
     }
 
     /// Indexes of pods that are being deleted.
     pub(super) fn terminating_indexes(&self) -> Indexes {
         let pods = self.all.iter();
         let terminating = pods.filter(|p| !p.is_terminated() && self.is_deleting(p));
-        terminating.filter_map(|p| index(p)).collect()
+        terminating.filter_map(|p| completion_index(p)).collect()
     }
 
     /// How long replacements have to wait after the failures since the last success.
@@ -220,7 +231,7 @@ impl<'a> JobPods<'a> {
 }
 
 /// The completion index of a pod.
-pub(super) fn index(pod: &Pod) -> Option<i32> {
+pub(super) fn completion_index(pod: &Pod) -> Option<i32> {
     pod.job.as_ref()?.index
 }
 

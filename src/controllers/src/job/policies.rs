@@ -5,7 +5,7 @@ use crate::views::{Job, JobPod, OnExitCodes, Pod, PodFailurePolicy};
 
 /// The effect of a failed pod on its Job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum FailureEffect {
     /// The failure counts towards the backoff limits.
     #[default]
     Counted,
@@ -18,20 +18,20 @@ pub(super) enum Failure {
 }
 
 /// Applies the first rule that matches a failed pod.
-pub(super) fn failure(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
-    let (Some(policy), Some(facts)) = (policy, pod.job.as_deref()) else {
-        return Failure::Counted;
+pub(super) fn match_failure_policy(policy: Option<&PodFailurePolicy>, pod: &Pod) -> FailureEffect {
+    let (Some(policy), Some(job_pod)) = (policy, pod.job.as_deref()) else {
+        return FailureEffect::Counted;
     };
     let name = || format!("{}/{}", pod.metadata.namespace, pod.metadata.name);
     for (i, rule) in policy.rules.iter().enumerate() {
         let action = &rule.action;
-        let message = if let Some(wanted) = &rule.on_exit_codes {
-            exit_code(wanted, facts).map(|(container, code)| {
+        let message = if let Some(requirement) = &rule.on_exit_codes {
+            matching_exit_code(requirement, job_pod).map(|(container, code)| {
                 let name = name();
                 format!("Container {container} for pod {name} failed with exit code {code} matching {action} rule at index {i}")
             })
         } else {
-            let mut conditions = facts.conditions.iter();
+            let mut conditions = job_pod.conditions.iter();
             let condition = conditions.find(|c| rule.on_pod_conditions.contains(c));
             condition.map(|c| {
                 let (name, kind) = (name(), &c.kind);
@@ -40,23 +40,27 @@ pub(super) fn failure(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Failure {
         };
         match (message, action.as_str()) {
             (None, _) => {}
-            (Some(_), "Ignore") => return Failure::Ignored,
-            (Some(_), "FailIndex") => return Failure::FailsIndex,
-            (Some(message), "FailJob") => return Failure::FailsJob(message),
-            (Some(_), _) => return Failure::Counted,
+            (Some(_), "Ignore") => return FailureEffect::Ignored,
+            (Some(_), "FailIndex") => return FailureEffect::FailsIndex,
+            (Some(message), "FailJob") => return FailureEffect::FailsJob(message),
+            (Some(_), _) => return FailureEffect::Counted,
         }
     }
-    Failure::Counted
+    FailureEffect::Counted
 }
 
 /// The first container whose exit code a rule applies to.
-fn exit_code<'a>(wanted: &OnExitCodes, pod: &'a JobPod) -> Option<(&'a str, i32)> {
+fn matching_exit_code<'a>(requirement: &OnExitCodes, pod: &'a JobPod) -> Option<(&'a str, i32)> {
     let codes = pod.exit_codes.iter();
     let mut codes = codes.filter(|(name, code)| {
-        *code != 0 && wanted.container_name.as_ref().is_none_or(|n| n == name)
+        *code != 0
+            && requirement
+                .container_name
+                .as_ref()
+                .is_none_or(|n| n == name)
     });
-    let is_in = |code: i32| wanted.values.contains(&code);
-    let found = codes.find(|(_, code)| match wanted.operator.as_str() {
+    let is_in = |code: i32| requirement.values.contains(&code);
+    let found = codes.find(|(_, code)| match requirement.operator.as_str() {
         "In" => is_in(*code),
         "NotIn" => !is_in(*code),
         _ => false,
@@ -65,16 +69,19 @@ fn exit_code<'a>(wanted: &OnExitCodes, pod: &'a JobPod) -> Option<(&'a str, i32)
 }
 
 /// The message of the first rule of the success policy that these indexes fulfil.
-pub(super) fn success(job: &Job, succeeded: &Indexes) -> Option<String> {
+pub(super) fn match_success_policy(job: &Job, succeeded: &Indexes) -> Option<String> {
     let rules = &job.spec.success_policy.as_ref()?.rules;
     let completions = job.spec.completions.unwrap_or(0);
     let is_fulfilled = |rule: &crate::views::SuccessPolicyRule| {
-        let enough = |count: i32| rule.succeeded_count.is_some_and(|wanted| count >= wanted);
+        let enough = |count: i32| {
+            rule.succeeded_count
+                .is_some_and(|required| count >= required)
+        };
         match &rule.succeeded_indexes {
             Some(text) => {
-                let wanted = Indexes::parse(text, completions);
-                let count = wanted.overlap(succeeded);
-                !wanted.is_empty() && (count == wanted.len() || enough(count))
+                let required = Indexes::parse(text, completions);
+                let count = required.intersection_len(succeeded);
+                !required.is_empty() && (count == required.len() || enough(count))
             }
             None => enough(succeeded.len()),
         }

@@ -2,11 +2,11 @@
 //! when the object is deleted. No I/O.
 
 use jiff::Timestamp;
-use kontiki_api::local_volumes::{CopyResult, NAME_PREFIX, SNAPSHOT_PREFIX};
+use kontiki_api::local_volumes::{CopyResult, SNAPSHOT_PREFIX, VOLUME_NAME_PREFIX};
 use kontiki_api::object::time_text;
 use serde_json::{Value, json};
 
-use super::{FINALIZER, add_finalizer, has_finalizer, remove_finalizers};
+use super::{FINALIZER, add_finalizer_patch, has_finalizer, remove_finalizers_patch};
 use crate::local_volume_requests::DirectoryResults;
 use crate::views::{VolumeSnapshotContent, split_handle};
 
@@ -25,7 +25,7 @@ pub(super) enum ContentStep {
         target: String,
     },
     /// Request the removal of a directory.
-    Discard(String),
+    RemoveDirectory(String),
 }
 
 /// The node and directory with the data of a VolumeSnapshotContent.
@@ -49,7 +49,7 @@ fn location(content: &VolumeSnapshotContent) -> Option<Location<'_>> {
         });
     }
     let handle = handles.volume_handle.as_ref()?;
-    let (node, volume) = split_handle(handle).filter(|(_, d)| d.starts_with(NAME_PREFIX))?;
+    let (node, volume) = split_handle(handle).filter(|(_, d)| d.starts_with(VOLUME_NAME_PREFIX))?;
     Some(Location {
         node,
         directory: format!("{SNAPSHOT_PREFIX}{}", content.metadata.uid),
@@ -73,16 +73,18 @@ pub(super) fn plan(
 ) -> Vec<ContentStep> {
     let (m, location) = (&content.metadata, location(content));
     if m.is_deleting() && !is_used {
-        let undiscarded = location.zip(results).filter(|(l, a)| {
-            content.spec.deletion_policy == "Delete" && !a.discarded.contains(&l.directory)
+        let directory_to_remove = location.zip(results).filter(|(l, reported)| {
+            content.spec.deletion_policy == "Delete" && !reported.discarded.contains(&l.directory)
         });
-        return vec![match undiscarded {
-            Some((l, _)) => ContentStep::Discard(l.directory),
-            None => ContentStep::Patch(remove_finalizers(m, &[FINALIZER, UPSTREAM_FINALIZER])),
+        return vec![match directory_to_remove {
+            Some((l, _)) => ContentStep::RemoveDirectory(l.directory),
+            None => {
+                ContentStep::Patch(remove_finalizers_patch(m, &[FINALIZER, UPSTREAM_FINALIZER]))
+            }
         }];
     }
     if !m.is_deleting() && !has_finalizer(m) {
-        return vec![ContentStep::Patch(add_finalizer(m))];
+        return vec![ContentStep::Patch(add_finalizer_patch(m))];
     }
     if content.status.ready_to_use == Some(true) {
         return Vec::new();
@@ -110,7 +112,7 @@ pub(super) fn plan(
     let Some(results) = results else {
         return failure(&format!("the node {node} does not exist"));
     };
-    let (source, mut steps) = match (source, results.copied.get(&directory)) {
+    let (source, mut steps) = match (source, results.copy_results.get(&directory)) {
         (Some(source), None) => (source, Vec::new()),
         (Some(source), Some(CopyResult::Failed(why))) => (source, failure(why)),
         (None, _) | (_, Some(CopyResult::Done)) => {
@@ -134,10 +136,10 @@ mod tests {
     fn steps(
         content: &Value,
         is_used: bool,
-        answers: Option<&DirectoryResults>,
+        results: Option<&DirectoryResults>,
     ) -> Vec<ContentStep> {
         let content = serde_json::from_value(content.clone()).expect("a content");
-        plan(&content, is_used, answers, |_| None, Timestamp::UNIX_EPOCH)
+        plan(&content, is_used, results, |_| None, Timestamp::UNIX_EPOCH)
     }
 
     #[test]
@@ -147,18 +149,18 @@ mod tests {
             "spec": {"deletionPolicy": "Delete", "source": {"snapshotHandle": "n1/snapshot-1"}},
             "status": {"readyToUse": true},
         });
-        let answers = DirectoryResults::default();
+        let results = DirectoryResults::default();
         let released = [ContentStep::Patch(
             json!({"metadata": {"finalizers": ["backup"]}}),
         )];
-        assert_eq!(steps(&content, true, Some(&answers)), []);
+        assert_eq!(steps(&content, true, Some(&results)), []);
         assert_eq!(
-            steps(&content, false, Some(&answers)),
-            [ContentStep::Discard("snapshot-1".into())]
+            steps(&content, false, Some(&results)),
+            [ContentStep::RemoveDirectory("snapshot-1".into())]
         );
         assert_eq!(steps(&content, false, None), released);
         content["spec"]["deletionPolicy"] = "Retain".into();
-        assert_eq!(steps(&content, false, Some(&answers)), released);
+        assert_eq!(steps(&content, false, Some(&results)), released);
     }
 
     #[test]

@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kontiki_api::Quantity;
-use kontiki_api::local_volumes::{CLASS, PROVISIONER};
+use kontiki_api::local_volumes::{CLASS_NAME, PROVISIONER};
 use kontiki_api::object::time_text;
 use serde_json::{Value, json};
 
-use super::{FINALIZER, IS_DEFAULT_CLASS, add_finalizer, has_finalizer, remove_finalizers};
-use crate::local_volume_requests::node_of;
+use super::{
+    FINALIZER, IS_DEFAULT_CLASS, add_finalizer_patch, has_finalizer, remove_finalizers_patch,
+};
+use crate::local_volume_requests::local_volume_node;
 use crate::views::{
     PersistentVolume, PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotClass,
     VolumeSnapshotContent,
@@ -33,7 +35,7 @@ pub(super) struct SnapshotInput<'a> {
 #[derive(Debug)]
 pub(super) enum SnapshotStep<'a> {
     /// Record an event with this reason and text.
-    Wait(&'static str, &'static str),
+    RecordWaitingEvent(&'static str, &'static str),
     Patch(Value),
     SetStatus(Value),
     /// Add the finalizer to the claim.
@@ -57,16 +59,19 @@ pub(super) fn plan<'a>(input: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
     let is_local = match (input.content, class) {
         (Some(content), _) => content.is_local(),
         (None, Some(class)) => class.driver == PROVISIONER,
-        (None, None) => has_finalizer(m) || input.volume.and_then(node_of).is_some(),
+        (None, None) => has_finalizer(m) || input.volume.and_then(local_volume_node).is_some(),
     };
     if !is_local {
         let status = &snapshot.status;
         let is_untouched = status.ready_to_use.is_none() && status.error.is_none();
         let text = "waiting for the source of the snapshot, or for the snapshot controller if it is a volume of a CSI driver";
-        return is_untouched.then_some(SnapshotStep::Wait("ExternalSnapshotting", text));
+        return is_untouched.then_some(SnapshotStep::RecordWaitingEvent(
+            "ExternalSnapshotting",
+            text,
+        ));
     }
     if !has_finalizer(m) {
-        return Some(SnapshotStep::Patch(add_finalizer(m)));
+        return Some(SnapshotStep::Patch(add_finalizer_patch(m)));
     }
     let step = match input.content {
         Some(content) => plan_status(input, content),
@@ -97,12 +102,18 @@ fn plan_deletion<'a>(input: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
     match content {
         Some(_) if input.is_being_restored => {
             let text = "Snapshot is being used to restore a PVC";
-            Some(SnapshotStep::Wait("SnapshotDeletePending", text))
+            Some(SnapshotStep::RecordWaitingEvent(
+                "SnapshotDeletePending",
+                text,
+            ))
         }
         Some(c) if c.spec.deletion_policy == "Delete" => {
             (!c.metadata.is_deleting()).then_some(SnapshotStep::DeleteContent(c))
         }
-        _ => Some(SnapshotStep::Patch(remove_finalizers(m, &[FINALIZER]))),
+        _ => Some(SnapshotStep::Patch(remove_finalizers_patch(
+            m,
+            &[FINALIZER],
+        ))),
     }
 }
 
@@ -135,7 +146,7 @@ fn plan_content<'a>(
         .volume
         .filter(|v| claim.status.phase == "Bound" && v.is_reserved_for(claim));
     let volume = volume.ok_or_else(|| format!("the claim {name} is not bound yet"))?;
-    let node = node_of(volume).ok_or_else(|| {
+    let node = local_volume_node(volume).ok_or_else(|| {
         format!("the volume of the claim {name} was not provisioned by {PROVISIONER}")
     })?;
     if !has_finalizer(&claim.metadata) {
@@ -167,7 +178,7 @@ fn default_class(classes: &[Arc<VolumeSnapshotClass>]) -> Option<&str> {
     });
     let newest = defaults
         .map(|c| &c.metadata)
-        .max_by_key(|m| (m.name != CLASS, &m.creation_timestamp));
+        .max_by_key(|m| (m.name != CLASS_NAME, &m.creation_timestamp));
     newest.map(|m| m.name.as_str())
 }
 
@@ -208,7 +219,7 @@ mod tests {
     use super::*;
 
     /// The step for a snapshot of a claim that does not exist, as text.
-    fn step(snapshot: &Value, content: Option<&Value>) -> String {
+    fn planned_step_text(snapshot: &Value, content: Option<&Value>) -> String {
         let class = |name: &str, driver: &str| {
             let class = json!({"metadata": {"name": name}, "driver": driver});
             Arc::new(serde_json::from_value(class).expect("a class"))
@@ -237,30 +248,38 @@ mod tests {
     #[test]
     fn snapshots_of_other_drivers_are_not_written() {
         let mut foreign = snapshot("cloud", &[]);
-        assert!(step(&foreign, None).starts_with("Some(Wait(\"ExternalSnapshotting"));
+        assert!(planned_step_text(&foreign, None).starts_with("Some(Wait(\"ExternalSnapshotting"));
         foreign["status"] = json!({"readyToUse": false});
-        assert_eq!(step(&foreign, None), "None");
+        assert_eq!(planned_step_text(&foreign, None), "None");
         foreign["metadata"]["deletionTimestamp"] = "now".into();
-        assert_eq!(step(&foreign, None), "None");
+        assert_eq!(planned_step_text(&foreign, None), "None");
     }
 
     #[test]
     fn errors_of_upstreams_controller_stay_and_a_lost_content_is_not_recreated() {
-        let mut own = snapshot("local", &[FINALIZER]);
-        assert!(step(&own, None).contains("the claim data does not exist"));
-        own["status"] =
+        let mut local_snapshot = snapshot("local", &[FINALIZER]);
+        assert!(planned_step_text(&local_snapshot, None).contains("the claim data does not exist"));
+        local_snapshot["status"] =
             json!({"error": {"message": "Failed to create snapshot content with error"}});
-        assert_eq!(step(&own, None), "None");
-        own["status"] =
+        assert_eq!(planned_step_text(&local_snapshot, None), "None");
+        local_snapshot["status"] =
             json!({"boundVolumeSnapshotContentName": "snapcontent-u", "readyToUse": true});
-        assert!(step(&own, None).contains("VolumeSnapshotContent is missing"));
+        assert!(
+            planned_step_text(&local_snapshot, None).contains("VolumeSnapshotContent is missing")
+        );
     }
 
     #[test]
     fn a_content_is_bound_only_to_the_snapshot_that_it_names() {
-        let own = snapshot("local", &[FINALIZER]);
+        let local_snapshot = snapshot("local", &[FINALIZER]);
         let content = |namespace: &str| json!({"spec": {"driver": PROVISIONER, "volumeSnapshotRef": {"namespace": namespace, "name": "s"}}});
-        assert!(step(&own, Some(&content("ns"))).starts_with("Some(BindContent"));
-        assert!(step(&own, Some(&content("other"))).contains("is bound to a different snapshot"));
+        assert!(
+            planned_step_text(&local_snapshot, Some(&content("ns")))
+                .starts_with("Some(BindContent")
+        );
+        assert!(
+            planned_step_text(&local_snapshot, Some(&content("other")))
+                .contains("is bound to a different snapshot")
+        );
     }
 }

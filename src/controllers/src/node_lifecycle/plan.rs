@@ -65,7 +65,7 @@ pub(super) fn is_eviction_taint(taint: &Taint) -> bool {
 
 /// The taints that a node should have; `None` if it has them. A node that is not ready has a `NoExecute` taint only if
 /// `may_evict` is set.
-pub fn taints(node: &NodeView, may_evict: bool, now: Timestamp) -> Option<Vec<Taint>> {
+pub fn desired_taints(node: &NodeView, may_evict: bool, now: Timestamp) -> Option<Vec<Taint>> {
     let status = |kind: &str| node.condition(kind).map_or("", |c| c.status.as_str());
     let mut desired: Vec<(&str, &str)> = Vec::new();
     for (kind, bad_status, key) in TAINT_BY_CONDITION {
@@ -127,7 +127,7 @@ mod tests {
         Timestamp::from_second(second).expect("in range")
     }
 
-    fn keys(t: &[Taint]) -> Vec<(&str, &str)> {
+    fn keys_and_effects(t: &[Taint]) -> Vec<(&str, &str)> {
         t.iter()
             .map(|t| (t.key.as_str(), t.effect.as_str()))
             .collect()
@@ -144,35 +144,37 @@ mod tests {
             (c.len(), c[1].reason.as_str()),
             (4, "NodeStatusNeverUpdated")
         );
-        let mut quiet = node("True", &json!({}));
-        quiet.status.conditions = c;
-        assert!(conditions_without_heartbeat(&quiet, at(9)).is_none());
+        let mut already_unknown = node("True", &json!({}));
+        already_unknown.status.conditions = c;
+        assert!(conditions_without_heartbeat(&already_unknown, at(9)).is_none());
     }
 
     #[test]
     fn taints_follow_conditions_and_other_taints_are_kept() {
-        let theirs = json!({"key": "theirs", "effect": "NoExecute"});
+        let user_taint = json!({"key": "theirs", "effect": "NoExecute"});
         let n = node(
             "Unknown",
-            &json!({"taints": [theirs], "unschedulable": true}),
+            &json!({"taints": [user_taint], "unschedulable": true}),
         );
-        let t = taints(&n, true, at(5)).expect("changed");
+        let t = desired_taints(&n, true, at(5)).expect("changed");
         let want = [
             ("theirs", NO_EXECUTE),
             (UNREACHABLE, NO_SCHEDULE),
             (UNREACHABLE, NO_EXECUTE),
             (UNSCHEDULABLE, NO_SCHEDULE),
         ];
-        assert_eq!(keys(&t), want);
-        let mut back = node("True", &json!({}));
-        back.spec.taints = t;
+        assert_eq!(keys_and_effects(&t), want);
+        let mut recovered = node("True", &json!({}));
+        recovered.spec.taints = t;
         assert_eq!(
-            keys(&taints(&back, true, at(6)).expect("changed")),
+            keys_and_effects(&desired_taints(&recovered, true, at(6)).expect("changed")),
             [("theirs", NO_EXECUTE)]
         );
-        assert!(taints(&node("True", &json!({})), true, at(6)).is_none());
+        assert!(desired_taints(&node("True", &json!({})), true, at(6)).is_none());
         assert_eq!(
-            keys(&taints(&node("False", &json!({})), false, at(6)).expect("changed")),
+            keys_and_effects(
+                &desired_taints(&node("False", &json!({})), false, at(6)).expect("changed")
+            ),
             [(NOT_READY, NO_SCHEDULE)]
         );
     }

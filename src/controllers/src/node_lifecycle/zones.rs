@@ -127,14 +127,14 @@ mod tests {
     }
 
     /// Returns the seconds within the first two minutes at which a node of the zone may be tainted.
-    fn admitted(zones: &mut Zones, zone: &str) -> Vec<u64> {
+    fn admitted_eviction_seconds(zones: &mut Zones, zone: &str) -> Vec<u64> {
         let (start, node) = (Instant::now(), node(zone, "Unknown"));
         let is_admitted = |s: &u64| zones.admit_eviction(&node, start + Duration::from_secs(*s));
         (0..120).filter(is_admitted).collect()
     }
 
     #[test]
-    fn each_zone_has_the_rate_of_its_own_state() {
+    fn the_eviction_rate_depends_on_the_state_of_the_zone() {
         let mut zones = zones(&[
             ("healthy", 10, 5),
             ("two lost", 1, 2),
@@ -144,14 +144,18 @@ mod tests {
         ]);
         let normal: Vec<u64> = (0..120).step_by(10).collect();
         for zone in ["healthy", "two lost", "down"] {
-            assert_eq!(admitted(&mut zones, zone), normal, "{zone}");
+            assert_eq!(
+                admitted_eviction_seconds(&mut zones, zone),
+                normal,
+                "{zone}"
+            );
         }
-        assert!(admitted(&mut zones, "small").is_empty());
-        assert_eq!(admitted(&mut zones, "large"), [0, 100]);
+        assert!(admitted_eviction_seconds(&mut zones, "small").is_empty());
+        assert_eq!(admitted_eviction_seconds(&mut zones, "large"), [0, 100]);
     }
 
     #[test]
-    fn the_cluster_is_disrupted_while_no_node_that_counts_is_ready() {
+    fn the_cluster_is_disrupted_while_only_excluded_nodes_are_ready() {
         let mut zones = zones(&[("a", 0, 2), ("b", 1, 0)]);
         assert!(!zones.are_all_disrupted());
         let (ready, mut excluded) = (node("b", "True"), node("b", "True"));

@@ -14,7 +14,7 @@ const STORAGE_PROVISIONERS: [&str; 2] = [
 
 impl VolumeBinder {
     /// Requests a volume from an external provisioner by annotating the claim.
-    pub(super) async fn await_provisioner(
+    pub(super) async fn request_external_provisioning(
         &self,
         claim: &PersistentVolumeClaim,
         provisioner: &str,
@@ -34,7 +34,7 @@ impl VolumeBinder {
         let text = format!(
             "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
         );
-        self.event(claim, NORMAL, "ExternalProvisioning", &text);
+        self.record_claim_event(claim, NORMAL, "ExternalProvisioning", &text);
         Ok(())
     }
 }

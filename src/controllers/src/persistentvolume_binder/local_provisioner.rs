@@ -8,14 +8,14 @@ use kontiki_reconcile::volumes::SELECTED_NODE;
 use serde_json::json;
 
 use super::{NORMAL, PROVISIONED_BY, VolumeBinder, WARNING};
-use crate::local_volume_requests::VOLUME_NODE;
+use crate::local_volume_requests::VOLUME_NODE_ANNOTATION;
 use crate::views::{PersistentVolumeClaim, StorageClass};
 
 impl VolumeBinder {
     /// Whether a claim has a data source that is not usable yet.
     pub(super) fn waits_for_data_source(&self, claim: &PersistentVolumeClaim) -> bool {
         let class = self.classes.get("", claim.class());
-        claim.copied_source().is_some()
+        claim.source_to_copy().is_some()
             && claim.spec.volume_name.is_empty()
             && !claim
                 .metadata
@@ -25,12 +25,13 @@ impl VolumeBinder {
     }
 
     /// Creates the volume of a claim on the node that the scheduler has selected. The volume is reserved for the claim.
-    pub(super) async fn provision(
+    pub(super) async fn provision_local_volume(
         &self,
         claim: &PersistentVolumeClaim,
         class: &StorageClass,
     ) -> Result<(), CallError> {
-        let report_failure = |text: &str| self.event(claim, WARNING, "ProvisioningFailed", text);
+        let report_failure =
+            |text: &str| self.record_claim_event(claim, WARNING, "ProvisioningFailed", text);
         let spec = &claim.spec;
         if spec.volume_mode.as_deref() == Some("Block") {
             report_failure("local volumes have a file system; they cannot be block devices");
@@ -54,21 +55,21 @@ impl VolumeBinder {
             );
             return Ok(());
         }
-        let source = match (claim.copied_source(), &spec.data_source) {
+        let source = match (claim.source_to_copy(), &spec.data_source) {
             (Some(source), _) => match self.locate_source(claim, source).await? {
                 None if claim.selected_node().is_some() => return Ok(()),
                 source => source,
             },
             (None, Some(_)) => {
                 let text = "Assuming an external populator will provision the volume";
-                self.event(claim, NORMAL, "Provisioning", text);
+                self.record_claim_event(claim, NORMAL, "Provisioning", text);
                 return Ok(());
             }
             (None, None) => None,
         };
         let Some(node) = claim.selected_node() else {
             if class.waits_for_first_consumer() {
-                self.await_consumer(claim);
+                self.record_waiting_for_consumer(claim);
                 return Ok(());
             }
             let name = &class.metadata.name;
@@ -79,7 +80,10 @@ impl VolumeBinder {
         };
         let node_object = self.nodes.get("", node);
         let directory = node_object.as_ref().and_then(|n| {
-            let directory = n.metadata.annotations.get(local_volumes::DIRECTORY)?;
+            let directory = n
+                .metadata
+                .annotations
+                .get(local_volumes::DIRECTORY_ANNOTATION)?;
             Some((directory, n.metadata.labels.get(HOSTNAME_LABEL)?))
         });
         let Some((directory, hostname)) = directory else {
@@ -91,12 +95,12 @@ impl VolumeBinder {
             return self.patch_claim(claim, "", patch).await.map(drop);
         };
         let m = &claim.metadata;
-        let name = format!("{}{}", local_volumes::NAME_PREFIX, m.uid);
+        let name = format!("{}{}", local_volumes::VOLUME_NAME_PREFIX, m.uid);
         let mut volume = json!({
             "apiVersion": "v1", "kind": "PersistentVolume",
             "metadata": {
                 "name": name,
-                "annotations": {PROVISIONED_BY: local_volumes::PROVISIONER, VOLUME_NODE: node},
+                "annotations": {PROVISIONED_BY: local_volumes::PROVISIONER, VOLUME_NODE_ANNOTATION: node},
                 "finalizers": [local_volumes::FINALIZER],
             },
             "spec": {
@@ -129,7 +133,7 @@ impl VolumeBinder {
                 // The watch event of the volume triggers the copy of its data, if any, and the binding of the claim.
                 self.volumes.observe_write(&created);
                 let text = format!("Successfully provisioned volume {name}");
-                self.event(claim, NORMAL, "ProvisioningSucceeded", &text);
+                self.record_claim_event(claim, NORMAL, "ProvisioningSucceeded", &text);
                 Ok(())
             }
             Err(e) if e.is_already_exists() => Ok(()),

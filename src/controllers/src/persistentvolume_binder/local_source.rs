@@ -8,7 +8,7 @@ use kontiki_reconcile::volumes::{DataSource, SELECTED_NODE};
 use serde_json::json;
 
 use super::{VolumeBinder, WARNING};
-use crate::local_volume_requests::node_of;
+use crate::local_volume_requests::local_volume_node;
 use crate::views::{PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotContent, split_handle};
 
 /// The location of a data source.
@@ -31,15 +31,15 @@ impl VolumeBinder {
     ) -> Result<Option<LocalSource>, CallError> {
         let namespace = &claim.metadata.namespace;
         let found = if source.is_claim() {
-            self.find_claim(namespace, &source.name)
+            self.source_from_claim(namespace, &source.name)
         } else {
-            match self.find_snapshot(namespace, &source.name).await {
+            match self.source_from_snapshot(namespace, &source.name).await {
                 Err(e) if e.is_not_found() => Err("does not exist".to_owned()),
                 found => found?,
             }
         };
         let found = found.and_then(|s| match s.size {
-            Some(size) if claim.request() < Some(size) => {
+            Some(size) if claim.requested_size() < Some(size) => {
                 Err(format!("has {size}, which is more than the claim requests"))
             }
             _ => Ok(s),
@@ -49,7 +49,7 @@ impl VolumeBinder {
                 "failed to provision volume: the {} {} {why}",
                 source.kind, source.name
             );
-            self.event(claim, WARNING, "ProvisioningFailed", &text);
+            self.record_claim_event(claim, WARNING, "ProvisioningFailed", &text);
         });
         let node = found.as_ref().ok().map(|s| s.node.as_str());
         let selected = claim.selected_node();
@@ -69,7 +69,7 @@ impl VolumeBinder {
         Ok(found.ok().filter(|_| selected.is_some()))
     }
 
-    fn find_claim(&self, namespace: &str, name: &str) -> SourceResult {
+    fn source_from_claim(&self, namespace: &str, name: &str) -> SourceResult {
         let claim = self.claims.get(namespace, name).ok_or("does not exist")?;
         if claim.metadata.is_deleting() {
             return Err("is being deleted".to_owned());
@@ -79,8 +79,8 @@ impl VolumeBinder {
         let volume = volume
             .filter(|v| v.is_reserved_for(&claim))
             .ok_or("is not bound")?;
-        let node =
-            node_of(&volume).ok_or_else(|| format!("was not provisioned by {PROVISIONER}"))?;
+        let node = local_volume_node(&volume)
+            .ok_or_else(|| format!("was not provisioned by {PROVISIONER}"))?;
         Ok(LocalSource {
             node: node.to_owned(),
             directory: volume.metadata.name.clone(),
@@ -88,7 +88,11 @@ impl VolumeBinder {
         })
     }
 
-    async fn find_snapshot(&self, namespace: &str, name: &str) -> Result<SourceResult, CallError> {
+    async fn source_from_snapshot(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<SourceResult, CallError> {
         let snapshot: VolumeSnapshot = self
             .client
             .get(VolumeSnapshot::resource(), namespace, name)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
 use kontiki_api::{ObjectMeta, local_volumes};
-use kontiki_reconcile::volumes::volumes_for;
+use kontiki_reconcile::volumes::find_matching_volumes;
 
 use crate::views::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 
@@ -14,7 +14,7 @@ pub(super) fn find_volume(
     node: Option<&ObjectMeta>,
     volumes: &[Arc<PersistentVolume>],
 ) -> Option<Arc<PersistentVolume>> {
-    let mut candidates = volumes_for(claim, volumes).into_iter();
+    let mut candidates = find_matching_volumes(claim, volumes).into_iter();
     candidates.find(|v| node.is_none_or(|n| v.is_usable_on(n)))
 }
 
@@ -32,7 +32,8 @@ pub(super) fn default_class(
             .get(DEFAULT_STORAGE_CLASS_ANNOTATION)
             .is_some_and(|v| v == "true")
     });
-    let newest = defaults.max_by_key(|m| (m.name != local_volumes::CLASS, &m.creation_timestamp));
+    let newest =
+        defaults.max_by_key(|m| (m.name != local_volumes::CLASS_NAME, &m.creation_timestamp));
     newest.map(|m| m.name.clone())
 }
 
@@ -50,18 +51,18 @@ pub(super) fn named_volume_refusal(
         let text = format!("volume {name:?} already bound to a different claim.");
         return Some(("FailedBinding", text));
     }
-    let why = mismatch(volume, claim)?;
+    let why = mismatch_reason(volume, claim)?;
     let text = format!("Cannot bind to requested volume {name:?}: {why}");
     Some(("VolumeMismatch", text))
 }
 
 /// Why a claim cannot have the free volume that it names (upstream's `checkVolumeSatisfyClaim`).
-fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
+fn mismatch_reason(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
     let m = &volume.metadata;
     if m.is_deleting() {
         return Some(format!("the volume is marked for deletion {:?}", m.name));
     }
-    let why = if volume.capacity() < claim.request() {
+    let why = if volume.capacity() < claim.requested_size() {
         "requested PV is too small"
     } else if volume.class() != claim.class() {
         "storageClassName does not match"
@@ -144,8 +145,8 @@ mod tests {
             volume("free", "2Gi", json!({})),
             volume("reserved", "5Gi", reserved),
         ];
-        assert_eq!(mismatch(&volumes[0], &claim(json!({}))), None);
-        let other = mismatch(&volumes[1], &claim(json!({})));
+        assert_eq!(mismatch_reason(&volumes[0], &claim(json!({}))), None);
+        let other = mismatch_reason(&volumes[1], &claim(json!({})));
         assert_eq!(other.as_deref(), Some("storageClassName does not match"));
         let found = find_volume(&claim(json!({})), None, &volumes).expect("there are two");
         assert_eq!(found.metadata.name, "reserved");
@@ -155,7 +156,7 @@ mod tests {
     fn a_volume_that_is_being_deleted_is_refused() {
         let mut deleted = PersistentVolume::clone(&volume("v", "2Gi", json!({})));
         deleted.metadata.deletion_timestamp = Some("2026-12-21T00:00:00Z".into());
-        let why = mismatch(&deleted, &claim(json!({})));
+        let why = mismatch_reason(&deleted, &claim(json!({})));
         assert_eq!(
             why.as_deref(),
             Some("the volume is marked for deletion \"v\"")

@@ -50,7 +50,8 @@ impl VolumeBinder {
             }
             Reclaim::Delete if !m.is_deleting() => {
                 // The resourceVersion protects a volume that was retained or given to another claim in the meantime.
-                let options = DeleteOptions::for_uid(&m.uid).at_revision(&m.resource_version);
+                let options =
+                    DeleteOptions::for_uid(&m.uid).with_resource_version(&m.resource_version);
                 match self.client.delete(r, "", &m.name, &options).await {
                     Err(e) if !e.is_not_found() => return Err(e),
                     _ => {}
@@ -73,9 +74,9 @@ mod tests {
             let volume = json!({"metadata": {"annotations": annotations}, "spec": {"persistentVolumeReclaimPolicy": policy}});
             plan(&serde_json::from_value(volume).expect("a volume"))
         };
-        let own = Some(local_volumes::PROVISIONER);
-        assert_eq!(plan_for("Delete", own), Reclaim::Delete);
-        assert_eq!(plan_for("Retain", own), Reclaim::Release);
+        let local_provisioner = Some(local_volumes::PROVISIONER);
+        assert_eq!(plan_for("Delete", local_provisioner), Reclaim::Delete);
+        assert_eq!(plan_for("Retain", local_provisioner), Reclaim::Release);
         assert_eq!(
             plan_for("Delete", Some("example.com/nfs")),
             Reclaim::Release

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use crate::controller_utils::{BURST_REPLICAS, claim, sort_for_deletion};
+use crate::controller_utils::{BURST_REPLICAS, plan_claims, sort_for_deletion};
 use crate::views::{Pod, ReplicaSet, ReplicaSetStatus};
 
 /// The pods that a plan depends on.
@@ -65,7 +65,7 @@ pub fn plan(set: &ReplicaSet, observed: &ObservedPods<'_>, now: Timestamp) -> Re
         |p: &Pod| p.is_active() && !observed.expected_deletions.contains(&p.metadata.uid);
     let candidates = observed.owned.iter().chain(observed.orphans);
     let selector = set.selector();
-    let claims = claim(
+    let claims = plan_claims(
         &set.metadata,
         candidates.filter(|p| is_active(p)).cloned(),
         |p| selector.matches(&p.metadata.labels),
@@ -91,12 +91,16 @@ pub fn plan(set: &ReplicaSet, observed: &ObservedPods<'_>, now: Timestamp) -> Re
     }
     ReplicaSetPlan {
         commands,
-        requeue_after: next_availability(set, &active, now),
+        requeue_after: time_until_next_available(set, &active, now),
     }
 }
 
 /// The time until the first ready pod has been ready for `minReadySeconds`.
-fn next_availability(set: &ReplicaSet, active: &[Arc<Pod>], now: Timestamp) -> Option<Duration> {
+fn time_until_next_available(
+    set: &ReplicaSet,
+    active: &[Arc<Pod>],
+    now: Timestamp,
+) -> Option<Duration> {
     let min_ready = i64::from(set.spec.min_ready_seconds);
     let not_yet_available = active
         .iter()
@@ -152,7 +156,7 @@ mod tests {
 
     use super::*;
 
-    fn set(replicas: i32) -> ReplicaSet {
+    fn replica_set(replicas: i32) -> ReplicaSet {
         serde_json::from_value(json!({
             "metadata": {"namespace": "ns", "name": "rs", "uid": "rs", "generation": 3},
             "spec": {"replicas": replicas, "selector": {"matchLabels": {"app": "x"}},
@@ -179,9 +183,9 @@ mod tests {
         Timestamp::from_second(second).expect("in range")
     }
 
-    fn planned(
+    fn planned_commands(
         set: &ReplicaSet,
-        own: &[Arc<Pod>],
+        owned_pods: &[Arc<Pod>],
         orphans: &[Arc<Pod>],
         expected_deletions: &[&str],
     ) -> Vec<String> {
@@ -194,9 +198,9 @@ mod tests {
             pod.metadata.owner_references = serde_json::from_value(owner).expect("a reference");
             Arc::new(pod)
         };
-        let own: Vec<Arc<Pod>> = own.iter().map(controlled).collect();
+        let owned_pods: Vec<Arc<Pod>> = owned_pods.iter().map(controlled).collect();
         let observed = ObservedPods {
-            owned: &own,
+            owned: &owned_pods,
             orphans,
             related: &[],
             expected_deletions: &expected_deletions,
@@ -219,50 +223,59 @@ mod tests {
 
     #[test]
     fn missing_pods_are_created_and_terminating_pods_do_not_count() {
-        assert_eq!(planned(&set(3), &[], &[], &[]), ["create 3"]);
+        assert_eq!(
+            planned_commands(&replica_set(3), &[], &[], &[]),
+            ["create 3"]
+        );
         let failed = pod("f", |p| p.phase = "Failed".into());
         let terminating = pod("g", |p| p.metadata.deletion_timestamp = Some("t".into()));
-        let own = [pod("a", |_| {}), failed, terminating, pod("l", |_| {})];
-        assert_eq!(planned(&set(2), &own, &[], &["l"]), ["create 1"]);
-        assert_eq!(planned(&set(10_000), &[], &[], &[]), ["create 500"]);
+        let owned_pods = [pod("a", |_| {}), failed, terminating, pod("l", |_| {})];
+        assert_eq!(
+            planned_commands(&replica_set(2), &owned_pods, &[], &["l"]),
+            ["create 1"]
+        );
+        assert_eq!(
+            planned_commands(&replica_set(10_000), &[], &[], &[]),
+            ["create 500"]
+        );
     }
 
     #[test]
     fn pods_are_adopted_and_released_by_their_labels() {
-        let own = [pod("a", |p| p.metadata.labels.clear())];
+        let owned_pods = [pod("a", |p| p.metadata.labels.clear())];
         let orphans = [
             pod("o", |_| {}),
             pod("other", |p| p.metadata.labels.clear()),
         ];
         assert_eq!(
-            planned(&set(1), &own, &orphans, &[]),
+            planned_commands(&replica_set(1), &owned_pods, &orphans, &[]),
             ["release a", "adopt o"]
         );
-        let mut deleting = set(1);
+        let mut deleting = replica_set(1);
         deleting.metadata.deletion_timestamp = Some("t".into());
-        assert!(planned(&deleting, &own, &orphans, &[]).is_empty());
+        assert!(planned_commands(&deleting, &owned_pods, &orphans, &[]).is_empty());
     }
 
     #[test]
     fn pods_are_deleted_in_upstreams_order() {
-        let own = [
+        let owned_pods = [
             pod("1-unassigned", |p| p.node_name.clear()),
             pod("2-pending", |p| p.phase = "Pending".into()),
             pod("3-not-ready", |p| p.ready = false),
             pod("4-cheap", |p| p.deletion_cost = -1),
             pod("6-young", |p| p.ready_since = Some(at(999))),
             pod("7-restarted", |p| {
-                (p.restarts, p.ready_since, p.node_name) = (5, Some(at(1)), "m".into());
+                (p.restarts_max, p.ready_since, p.node_name) = (5, Some(at(1)), "m".into());
             }),
             pod("8-old", |p| {
                 (p.ready_since, p.node_name) = (Some(at(1)), "m".into());
             }),
             pod("5-crowded", |p| p.ready_since = Some(at(1000))),
         ];
-        for n in 1..own.len() {
-            let got = planned(
-                &set(i32::try_from(own.len() - n).expect("small")),
-                &own,
+        for n in 1..owned_pods.len() {
+            let got = planned_commands(
+                &replica_set(i32::try_from(owned_pods.len() - n).expect("small")),
+                &owned_pods,
                 &[],
                 &[],
             );
@@ -283,10 +296,10 @@ mod tests {
     }
 
     #[test]
-    fn the_status_counts_pods_and_the_next_availability_requeues() {
-        let mut s = set(2);
+    fn the_status_counts_pods_and_the_plan_requeues_when_the_next_pod_becomes_available() {
+        let mut s = replica_set(2);
         s.spec.min_ready_seconds = 30;
-        let own = [
+        let owned_pods = [
             pod("a", |p| p.ready_since = Some(at(960))),
             pod("b", |p| {
                 (p.ready_since, p.metadata.labels) = (
@@ -296,7 +309,7 @@ mod tests {
             }),
             pod("g", |p| p.metadata.deletion_timestamp = Some("t".into())),
         ];
-        let got = status(&s, &own, &HashSet::new(), at(1000));
+        let got = status(&s, &owned_pods, &HashSet::new(), at(1000));
         let counts = (
             got.replicas,
             got.fully_labeled_replicas,
@@ -308,7 +321,7 @@ mod tests {
             ((2, 1, 2, 1), Some(1), 3)
         );
         let observed = ObservedPods {
-            owned: &own,
+            owned: &owned_pods,
             orphans: &[],
             related: &[],
             expected_deletions: &HashSet::new(),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::views::Pod;
 
 /// The annotation of a generated claim that names its entry in the pod's `spec.resourceClaims`.
-pub const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
+pub const POD_CLAIM_NAME_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
 /// Leaves room for the suffix in a name of 63 bytes.
 const GENERATE_NAME_BYTES_MAX: usize = 57;
 
@@ -40,7 +40,7 @@ pub fn claim_from_template(pod: &ObjectMeta, entry: &str, template: &Value) -> V
         },
         "spec": template.get("spec").unwrap_or(&json!({})),
     });
-    claim["metadata"]["annotations"][POD_CLAIM_NAME] = entry.into();
+    claim["metadata"]["annotations"][POD_CLAIM_NAME_ANNOTATION] = entry.into();
     claim
 }
 
@@ -81,7 +81,7 @@ pub fn next_claim_write(
 }
 
 /// The patch that removes the scheduler's finalizer.
-pub fn without_finalizer(claim: &ResourceClaim) -> Value {
+pub fn remove_finalizer_patch(claim: &ResourceClaim) -> Value {
     let mut others = claim.metadata.finalizers.clone();
     others.retain(|f| f != CLAIM_FINALIZER);
     json!({"metadata": {"finalizers": Some(others).filter(|o| !o.is_empty())}})
@@ -103,8 +103,8 @@ mod tests {
 
     #[test]
     fn a_claim_is_deallocated_when_its_last_consumer_has_ended() {
-        let own = || json!({"finalizers": [CLAIM_FINALIZER]});
-        let shared = claim(own(), true, &["a", "b"]);
+        let with_scheduler_finalizer = || json!({"finalizers": [CLAIM_FINALIZER]});
+        let shared = claim(with_scheduler_finalizer(), true, &["a", "b"]);
         let (all, first) = (
             &shared.status.reserved_for,
             &shared.status.reserved_for[..1],
@@ -118,7 +118,7 @@ mod tests {
         );
         // The scheduler has added the finalizer, but has not written the allocation yet.
         assert_eq!(
-            next_claim_write(&claim(own(), false, &[]), vec![], None),
+            next_claim_write(&claim(with_scheduler_finalizer(), false, &[]), vec![], None),
             None
         );
         let foreign = claim(json!({}), true, &["a"]);

@@ -62,7 +62,7 @@ pub fn is_managed(service: &Service) -> bool {
 }
 
 /// The addresses that a Service has now.
-pub fn addresses(service: &Service) -> Vec<IpAddr> {
+pub fn ingress_addresses(service: &Service) -> Vec<IpAddr> {
     let ingress = service.status.load_balancer.ingress.iter();
     ingress.filter_map(|i| i.ip.parse().ok()).collect()
 }
@@ -72,20 +72,20 @@ fn age_order(meta: &ObjectMeta) -> (&Option<String>, &str, &str) {
     (&meta.creation_timestamp, &meta.namespace, &meta.name)
 }
 
-/// Plans the addresses of a Service. `local` are the nodes that have one of its ready endpoints.
+/// Plans the addresses of a Service. `endpoint_nodes` are the nodes that have one of its ready endpoints.
 pub fn plan(
     service: &Service,
-    local: &BTreeSet<String>,
+    endpoint_nodes: &BTreeSet<String>,
     cluster: &LoadBalancerCluster,
 ) -> LoadBalancerPlan {
     let is_local = service.spec.external_traffic_policy == "Local";
     let nodes = cluster.nodes.iter();
     let nodes: Vec<&IngressNode> = nodes
-        .filter(|n| !is_local || local.contains(&n.name))
+        .filter(|n| !is_local || endpoint_nodes.contains(&n.name))
         .collect();
     match cluster.pool {
-        Some(pool) => from_pool(service, &nodes, pool, cluster),
-        None => from_nodes(service, &nodes, cluster),
+        Some(pool) => assign_pool_addresses(service, &nodes, pool, cluster),
+        None => assign_node_addresses(service, &nodes, cluster),
     }
 }
 
@@ -99,7 +99,7 @@ fn other_services<'a>(
 }
 
 /// Assigns the addresses of the nodes to a Service. Each port of these addresses belongs to at most one Service or host process.
-fn from_nodes(
+fn assign_node_addresses(
     service: &Service,
     nodes: &[&IngressNode],
     cluster: &LoadBalancerCluster,
@@ -117,8 +117,9 @@ fn from_nodes(
             ));
         }
         let uses_port = |s: &&Service| s.spec.ports.iter().any(|p| p == port);
-        let mut rivals = other_services(service, cluster).filter(uses_port);
-        if let Some(owner) = rivals.find(|s| age_order(&s.metadata) < age_order(&service.metadata))
+        let mut conflicting = other_services(service, cluster).filter(uses_port);
+        if let Some(owner) =
+            conflicting.find(|s| age_order(&s.metadata) < age_order(&service.metadata))
         {
             return LoadBalancerPlan::error(format!(
                 "port {}/{protocol} on the nodes is already used by the Service {}; use another port, or configure an address pool (--load-balancer-pool)",
@@ -130,7 +131,7 @@ fn from_nodes(
     let requested = &service.spec.load_balancer_ip;
     let families = service.families();
     let mut ingress: Vec<IpAddr> = nodes.iter().flat_map(|n| n.addresses).collect();
-    ingress.retain(|ip| families.has(ip.family()));
+    ingress.retain(|ip| families.has_family(ip.family()));
     if !requested.is_empty() {
         ingress.retain(|ip| requested.parse() == Ok(*ip));
         if ingress.is_empty() {
@@ -148,7 +149,7 @@ fn from_nodes(
 }
 
 /// Assigns a pool address in each of the Service's families that has a pool, and a node that announces these addresses.
-fn from_pool(
+fn assign_pool_addresses(
     service: &Service,
     nodes: &[&IngressNode],
     pools: DualStack<IpNet>,
@@ -162,12 +163,13 @@ fn from_pool(
         ));
     }
     let is_older = |s: &Service| age_order(&s.metadata) < age_order(&service.metadata);
-    let mut taken: BTreeMap<IpAddr, &Service> = BTreeMap::new();
+    let mut owners_by_ip: BTreeMap<IpAddr, &Service> = BTreeMap::new();
     for other in other_services(service, cluster) {
-        taken.extend(addresses(other).into_iter().map(|ip| (ip, other)));
+        owners_by_ip.extend(ingress_addresses(other).into_iter().map(|ip| (ip, other)));
     }
-    let is_free =
-        |pool: IpNet, ip: &IpAddr| pool.contains(ip) && taken.get(ip).is_none_or(|s| !is_older(s));
+    let is_free = |pool: IpNet, ip: &IpAddr| {
+        pool.contains(ip) && owners_by_ip.get(ip).is_none_or(|s| !is_older(s))
+    };
     let requested_text = &service.spec.load_balancer_ip;
     let requested: Option<IpAddr> = requested_text.parse().ok();
     let requested = requested.filter(|ip| usable.iter().any(|pool| is_free(*pool, ip)));
@@ -178,12 +180,12 @@ fn from_pool(
     }
     let mut ingress = Vec::new();
     for pool in usable {
-        let mut preferred = requested.into_iter().chain(addresses(service));
+        let mut preferred = requested.into_iter().chain(ingress_addresses(service));
         // The first IPv6 address of a network is the anycast address of its routers.
-        let is_anycast = |a: &IpAddr| a.is_ipv6() && ip::number(*a).trailing_zeros() >= 64;
+        let is_anycast = |a: &IpAddr| a.is_ipv6() && ip::to_integer(*a).trailing_zeros() >= 64;
         let first_unused = || {
             pool.hosts()
-                .find(|a| !taken.contains_key(a) && !is_anycast(a))
+                .find(|a| !owners_by_ip.contains_key(a) && !is_anycast(a))
         };
         let Some(ip) = preferred.find(|ip| is_free(pool, ip)).or_else(first_unused) else {
             return LoadBalancerPlan::error(format!("all addresses of the pool {pool} are in use"));
@@ -226,10 +228,10 @@ mod tests {
 
     use super::*;
 
-    fn service(name: &str, created: u32, more: &Value) -> Arc<Service> {
+    fn service(name: &str, created: u32, overrides: &Value) -> Arc<Service> {
         let mut s = json!({"metadata": {"name": name, "namespace": "default", "creationTimestamp": format!("2026-01-01T00:00:{created:02}Z")},
             "spec": {"type": "LoadBalancer", "ports": [{"protocol": "TCP", "port": 80}]}});
-        for (k, v) in more.as_object().expect("fields") {
+        for (k, v) in overrides.as_object().expect("fields") {
             match k.as_str() {
                 "ip" => s["status"] = json!({"loadBalancer": {"ingress": [{"ip": v}]}}),
                 "by" => s["metadata"]["annotations"] = json!({ANNOUNCED_BY: v}),
@@ -252,11 +254,11 @@ mod tests {
         }
     }
 
-    fn addresses_of(b: &LoadBalancerPlan) -> Vec<String> {
-        b.ingress.iter().map(ToString::to_string).collect()
+    fn addresses_of(plan: &LoadBalancerPlan) -> Vec<String> {
+        plan.ingress.iter().map(ToString::to_string).collect()
     }
 
-    fn local(names: &[&str]) -> BTreeSet<String> {
+    fn node_set(names: &[&str]) -> BTreeSet<String> {
         names.iter().map(|&n| n.to_owned()).collect()
     }
 
@@ -265,16 +267,19 @@ mod tests {
         let s = service("a", 1, &json!({}));
         let c = cluster(&[&s], None);
         assert_eq!(
-            addresses_of(&plan(&s, &local(&[]), &c)),
+            addresses_of(&plan(&s, &node_set(&[]), &c)),
             ["192.0.2.1", "192.0.2.2"]
         );
         let s = service("a", 1, &json!({"externalTrafficPolicy": "Local"}));
-        assert_eq!(addresses_of(&plan(&s, &local(&["n2"]), &c)), ["192.0.2.2"]);
-        assert!(plan(&s, &local(&[]), &c).ingress.is_empty());
+        assert_eq!(
+            addresses_of(&plan(&s, &node_set(&["n2"]), &c)),
+            ["192.0.2.2"]
+        );
+        assert!(plan(&s, &node_set(&[]), &c).ingress.is_empty());
         let s = service("a", 1, &json!({"loadBalancerIP": "192.0.2.2"}));
-        assert_eq!(addresses_of(&plan(&s, &local(&[]), &c)), ["192.0.2.2"]);
+        assert_eq!(addresses_of(&plan(&s, &node_set(&[]), &c)), ["192.0.2.2"]);
         let s = service("a", 1, &json!({"loadBalancerIP": "192.0.2.9"}));
-        assert!(plan(&s, &local(&[]), &c).error.is_some());
+        assert!(plan(&s, &node_set(&[]), &c).error.is_some());
     }
 
     #[test]
@@ -282,14 +287,14 @@ mod tests {
         let first = service("b", 1, &json!({}));
         let second = service("a", 2, &json!({}));
         let c = cluster(&[&first, &second], None);
-        assert_eq!(plan(&first, &local(&[]), &c).ingress.len(), 2);
-        let error = plan(&second, &local(&[]), &c)
+        assert_eq!(plan(&first, &node_set(&[]), &c).ingress.len(), 2);
+        let error = plan(&second, &node_set(&[]), &c)
             .error
             .expect("the port is in use");
         assert!(error.contains("default/b"), "{error}");
         let api = json!({"ports": [{"protocol": "TCP", "port": 6443}]});
         let api = service("c", 3, &api);
-        assert!(plan(&api, &local(&[]), &c).error.is_some());
+        assert!(plan(&api, &node_set(&[]), &c).error.is_some());
     }
 
     #[test]
@@ -297,25 +302,25 @@ mod tests {
         let first = service("a", 1, &json!({"ip": "198.51.100.1", "by": "n1"}));
         let second = service("b", 2, &json!({}));
         let c = cluster(&[&first, &second], Some("198.51.100.0/29"));
-        let kept = plan(&first, &local(&[]), &c);
+        let kept = plan(&first, &node_set(&[]), &c);
         assert_eq!(
             (addresses_of(&kept), kept.announced_by.as_deref()),
             (vec!["198.51.100.1".into()], Some("n1"))
         );
-        let next = plan(&second, &local(&[]), &c);
+        let next = plan(&second, &node_set(&[]), &c);
         assert_eq!(
             (addresses_of(&next), next.announced_by.as_deref()),
             (vec!["198.51.100.2".into()], Some("n2"))
         );
         let requested = service("b", 2, &json!({"loadBalancerIP": "198.51.100.5"}));
         assert_eq!(
-            addresses_of(&plan(&requested, &local(&[]), &c)),
+            addresses_of(&plan(&requested, &node_set(&[]), &c)),
             ["198.51.100.5"]
         );
         let taken = service("b", 2, &json!({"loadBalancerIP": "198.51.100.1"}));
-        assert!(plan(&taken, &local(&[]), &c).error.is_some());
+        assert!(plan(&taken, &node_set(&[]), &c).error.is_some());
         let full = cluster(&[&first, &second], Some("198.51.100.1/32"));
-        assert!(plan(&second, &local(&[]), &full).error.is_some());
+        assert!(plan(&second, &node_set(&[]), &full).error.is_some());
     }
 
     #[test]
@@ -323,11 +328,11 @@ mod tests {
         let s = json!({"ip": "198.51.100.1", "by": "n1", "externalTrafficPolicy": "Local"});
         let s = service("a", 1, &s);
         let c = cluster(&[&s], Some("198.51.100.0/29"));
-        let by = |names: &[&str]| plan(&s, &local(names), &c).announced_by;
-        assert_eq!(by(&["n1", "n2"]).as_deref(), Some("n1"));
-        assert_eq!(by(&["n2"]).as_deref(), Some("n2"));
+        let announcer = |names: &[&str]| plan(&s, &node_set(names), &c).announced_by;
+        assert_eq!(announcer(&["n1", "n2"]).as_deref(), Some("n1"));
+        assert_eq!(announcer(&["n2"]).as_deref(), Some("n2"));
         assert_eq!(
-            by(&[]).as_deref(),
+            announcer(&[]).as_deref(),
             Some("n1"),
             "no other node has an endpoint"
         );
@@ -351,7 +356,7 @@ mod tests {
             (&["IPv6"], Some("198.51.100.0/29"), ""),
         ] {
             let s = service("a", 1, &json!({"ipFamilies": families}));
-            let planned = plan(&s, &local(&[]), &cluster(&[&s], pool));
+            let planned = plan(&s, &node_set(&[]), &cluster(&[&s], pool));
             assert_eq!(addresses_of(&planned).join(" "), want);
             assert_eq!(planned.error.is_some(), want.is_empty());
         }

@@ -9,11 +9,11 @@ use crate::controller_utils::{Owner, pod_from_template};
 use crate::views::{ControllerRevision, Pod, StatefulSet};
 
 /// The label with the name of the pod, for Services that select a single pod.
-const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
+const POD_NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
 /// The label with the ordinal.
-const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
+const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 /// The label with the name of the pod's ControllerRevision.
-const REVISION: &str = "controller-revision-hash";
+const REVISION_LABEL: &str = "controller-revision-hash";
 
 /// `statefulsets.apps`
 pub(super) fn statefulsets() -> &'static Resource {
@@ -39,22 +39,22 @@ pub(super) fn pod_name(set: &ObjectMeta, ordinal: i64) -> String {
 
 /// The revision of a pod.
 pub(super) fn revision_of(pod: &Pod) -> &str {
-    let revision = pod.metadata.labels.get(REVISION);
+    let revision = pod.metadata.labels.get(REVISION_LABEL);
     revision.map_or("", String::as_str)
 }
 
 /// The labels of a pod's identity.
 pub(super) fn identity_labels(name: &str, ordinal: i64) -> BTreeMap<&'static str, String> {
     [
-        (POD_NAME, name.to_owned()),
-        (POD_INDEX, ordinal.to_string()),
+        (POD_NAME_LABEL, name.to_owned()),
+        (POD_INDEX_LABEL, ordinal.to_string()),
     ]
     .into()
 }
 
 /// Whether a pod has the labels of its identity. Orphans that were adopted may lack them.
 pub(super) fn has_identity_labels(pod: &Pod) -> bool {
-    pod.metadata.labels.get(POD_NAME) == Some(&pod.metadata.name)
+    pod.metadata.labels.get(POD_NAME_LABEL) == Some(&pod.metadata.name)
 }
 
 /// The name of the claim for a volume of the pod with this ordinal.
@@ -83,7 +83,7 @@ pub(super) fn claim_names(set: &StatefulSet, ordinal: i64) -> Vec<String> {
 }
 
 /// The claims of a pod.
-pub(super) fn claims(set: &StatefulSet, ordinal: i64) -> Vec<Value> {
+pub(super) fn new_claims(set: &StatefulSet, ordinal: i64) -> Vec<Value> {
     let selector = set.spec.selector.as_ref();
     let claim = |template: &Value| {
         let name = claim_name(&set.metadata, template, ordinal);
@@ -110,7 +110,7 @@ pub(super) fn new_pod(set: &StatefulSet, revision: &ControllerRevision, ordinal:
     metadata.remove("generateName");
     metadata.insert("name".into(), name.as_str().into());
     let labels = object::map_mut(&mut pod, &["metadata", "labels"]);
-    labels.insert(REVISION.into(), json!(revision.metadata.name));
+    labels.insert(REVISION_LABEL.into(), json!(revision.metadata.name));
     for (key, value) in identity_labels(&name, ordinal) {
         labels.insert(key.into(), value.into());
     }
@@ -177,7 +177,7 @@ mod tests {
         assert_eq!(
             pod["metadata"]["labels"],
             json!({
-                "app": "x", REVISION: "web-abc", POD_NAME: "web-3", POD_INDEX: "3",
+                "app": "x", REVISION_LABEL: "web-abc", POD_NAME_LABEL: "web-3", POD_INDEX_LABEL: "3",
             })
         );
         assert_eq!(
@@ -193,7 +193,7 @@ mod tests {
             pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"],
             "data-web-3"
         );
-        let claim = &claims(&set(), 3)[0];
+        let claim = &new_claims(&set(), 3)[0];
         assert_eq!(
             claim["metadata"],
             json!({"name": "data-web-3", "namespace": "ns", "labels": {"app": "x"}})

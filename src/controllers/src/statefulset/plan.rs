@@ -13,7 +13,7 @@ use kontiki_api::{ObjectMeta, object};
 use serde_json::Value;
 
 use super::identity::{
-    self, claim_names, claims, has_identity_labels, new_pod, ordinal, revision_of, statefulsets,
+    self, claim_names, has_identity_labels, new_claims, new_pod, ordinal, revision_of, statefulsets,
 };
 use super::retention::{self, ClaimOwnerChange};
 use crate::controller_utils::{BURST_REPLICAS, Owner, scaled_value};
@@ -28,11 +28,11 @@ pub struct ObservedStatefulSet<'a> {
     /// Uids of deleted pods that the informer still shows as running.
     pub expected_deletions: &'a HashSet<String>,
     /// Returns the claim with a name.
-    pub claim: &'a dyn Fn(&str) -> Option<Arc<Meta>>,
+    pub get_claim: &'a dyn Fn(&str) -> Option<Arc<Meta>>,
     /// The revision that pods had before the update.
-    pub current: &'a ControllerRevision,
+    pub current_revision: &'a ControllerRevision,
     /// The revision of the current template.
-    pub update: &'a ControllerRevision,
+    pub update_revision: &'a ControllerRevision,
     /// The number of name collisions of revisions.
     pub collision_count: i32,
 }
@@ -57,7 +57,7 @@ pub enum Command {
     /// Change the owners of a claim.
     SetClaimOwners(Arc<Meta>, ClaimOwnerChange),
     /// Set the labels of a pod's identity.
-    SetIdentity(Arc<Pod>, BTreeMap<&'static str, String>),
+    SetIdentityLabels(Arc<Pod>, BTreeMap<&'static str, String>),
     /// Delete a pod.
     DeletePod(Arc<Pod>),
 }
@@ -108,7 +108,7 @@ pub fn plan(
     };
     let mut status = planner.status();
     if !set.metadata.is_deleting() {
-        let deleted_for_update = planner.run();
+        let deleted_for_update = planner.plan_commands();
         status.current_replicas -= deleted_for_update;
     }
     complete_rolling_update(set, &mut status);
@@ -146,7 +146,10 @@ impl Planner<'_> {
     }
 
     fn status(&self) -> StatefulSetStatus {
-        let (current, update) = (self.observed.current, self.observed.update);
+        let (current, update) = (
+            self.observed.current_revision,
+            self.observed.update_revision,
+        );
         let count = |is_counted: &dyn Fn(&Pod) -> bool| {
             let counted = self.observed.pods.iter().filter(|p| is_counted(p));
             i32::try_from(counted.count()).unwrap_or(i32::MAX)
@@ -171,7 +174,7 @@ impl Planner<'_> {
     }
 
     /// Plans the stages in order until one is blocked. Returns the number of pods that are deleted for the update.
-    fn run(&mut self) -> i32 {
+    fn plan_commands(&mut self) -> i32 {
         let start = i64::from(self.set.spec.ordinals.start);
         let end = start + i64::from(self.set.replicas());
         let mut replicas: BTreeMap<i64, Arc<Pod>> = BTreeMap::new();
@@ -191,7 +194,7 @@ impl Planner<'_> {
         while let Some(ordinal) = next {
             let flow = match replicas.get(&ordinal) {
                 Some(pod) => self.plan_replica(ordinal, &pod.clone()),
-                None => self.create(ordinal),
+                None => self.plan_missing_pod(ordinal),
             };
             if self.is_monotonic && flow.is_break() {
                 return 0;
@@ -226,7 +229,7 @@ impl Planner<'_> {
 
     /// Creates a missing pod. Without a partition, pods below `currentReplicas` still get the current revision during
     /// an update.
-    fn create(&mut self, ordinal: i64) -> Flow {
+    fn plan_missing_pod(&mut self, ordinal: i64) -> Flow {
         let claim_names = claim_names(self.set, ordinal);
         let name = identity::pod_name(&self.set.metadata, ordinal);
         let pod_metadata = ObjectMeta {
@@ -236,7 +239,9 @@ impl Planner<'_> {
         let pod = Owner::new(known::pods(), &pod_metadata);
         let is_unusable =
             |c: &Meta| c.metadata.is_deleting() || retention::is_stale(&c.metadata, &pod);
-        let mut existing = claim_names.iter().filter_map(|n| (self.observed.claim)(n));
+        let mut existing = claim_names
+            .iter()
+            .filter_map(|n| (self.observed.get_claim)(n));
         if existing.any(|c| is_unusable(&c)) {
             // The claim is being deleted, or will be deleted with an earlier pod. The new pod needs a new claim.
             return BLOCKED;
@@ -249,9 +254,9 @@ impl Planner<'_> {
         };
         let start = i64::from(self.set.spec.ordinals.start);
         let revision = if ordinal < start + i64::from(with_current_revision) {
-            self.observed.current
+            self.observed.current_revision
         } else {
-            self.observed.update
+            self.observed.update_revision
         };
         self.creations += 1;
         self.commands.push(Command::CreatePod {
@@ -285,7 +290,7 @@ impl Planner<'_> {
         if !has_identity_labels(pod) {
             let labels = identity::identity_labels(&pod.metadata.name, ordinal);
             self.commands
-                .push(Command::SetIdentity(pod.clone(), labels));
+                .push(Command::SetIdentityLabels(pod.clone(), labels));
         }
         if !matches!(pod.phase.as_str(), "Pending" | "") {
             self.sync_claim_owners(ordinal, &pod.metadata, is_scaled_down);
@@ -323,7 +328,7 @@ impl Planner<'_> {
         let first_updated = ordinals.start + i64::from(rolling.partition.max(0));
         let is_available = |p: &Arc<Pod>| self.is_available(p);
         let is_outdated = |p: &Arc<Pod>| {
-            revision_of(p) != self.observed.update.metadata.name && !self.is_terminating(p)
+            revision_of(p) != self.observed.update_revision.metadata.name && !self.is_terminating(p)
         };
         let mut deleted = Vec::new();
         if rolling.max_unavailable.is_some() {
@@ -356,13 +361,13 @@ impl Planner<'_> {
         count
     }
 
-    fn policy(&self) -> &ClaimRetentionPolicy {
+    fn retention_policy(&self) -> &ClaimRetentionPolicy {
         &self.set.spec.persistent_volume_claim_retention_policy
     }
 
     fn missing_claims(&self, ordinal: i64) -> Vec<Value> {
-        let mut claims = claims(self.set, ordinal);
-        claims.retain(|c| (self.observed.claim)(object::name(c)).is_none());
+        let mut claims = new_claims(self.set, ordinal);
+        claims.retain(|c| (self.observed.get_claim)(object::name(c)).is_none());
         claims
     }
 
@@ -371,10 +376,16 @@ impl Planner<'_> {
         let set = Owner::new(statefulsets(), &self.set.metadata);
         let pod = Owner::new(known::pods(), pod);
         for name in claim_names(self.set, ordinal) {
-            let Some(claim) = (self.observed.claim)(&name) else {
+            let Some(claim) = (self.observed.get_claim)(&name) else {
                 continue;
             };
-            let change = retention::plan(&claim.metadata, self.policy(), set, pod, is_scaled_down);
+            let change = retention::plan(
+                &claim.metadata,
+                self.retention_policy(),
+                set,
+                pod,
+                is_scaled_down,
+            );
             if let Some(change) = change {
                 self.commands.push(Command::SetClaimOwners(claim, change));
             }

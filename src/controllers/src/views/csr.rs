@@ -84,7 +84,7 @@ impl CertificateSigningRequest {
     }
 
     /// The parsed certificate request. `None` if it is invalid or its signature does not match its key.
-    pub fn request(&self) -> Option<Pkcs10Request> {
+    pub fn parse_request(&self) -> Option<Pkcs10Request> {
         Pkcs10Request::from_pem(&self.request_pem()).ok()
     }
 
@@ -107,7 +107,7 @@ impl CertificateSigningRequest {
 #[cfg(test)]
 pub(crate) mod tests {
     use kontiki_pki::Profile;
-    use kontiki_pki::rotation::request;
+    use kontiki_pki::rotation::generate_request;
     use serde_json::json;
 
     use super::*;
@@ -119,7 +119,9 @@ pub(crate) mod tests {
         profile: &Profile,
         usages: &[&str],
     ) -> CertificateSigningRequest {
-        let text = request(profile).expect("a certificate request").request_pem;
+        let text = generate_request(profile)
+            .expect("a certificate request")
+            .request_pem;
         let object = json!({
             "metadata": {"name": "csr-1", "uid": "u", "creationTimestamp": "2030-01-01T00:00:00Z"},
             "spec": {

@@ -204,7 +204,7 @@ impl Job {
     }
 
     /// The final condition of a finished Job: `Complete` or `Failed`.
-    pub fn finished(&self) -> Option<&JobCondition> {
+    pub fn finished_condition(&self) -> Option<&JobCondition> {
         self.true_condition("Complete")
             .or_else(|| self.true_condition("Failed"))
     }

@@ -37,7 +37,7 @@ pub struct Pod {
     /// `spec.subdomain`, or empty.
     pub subdomain: String,
     /// The names of the PersistentVolumeClaims that the pod's volumes use.
-    pub claims: Vec<String>,
+    pub pvc_names: Vec<String>,
     /// The pod's ResourceClaims, including the claim for extended resources.
     pub resource_claims: Vec<PodResourceClaim>,
     /// The named ports of the containers.
@@ -55,11 +55,11 @@ pub struct Pod {
     /// When the condition `DisruptionTarget` became true, unless the kubelet has set it.
     pub disrupted_since: Option<Timestamp>,
     /// The highest restart count of the containers.
-    pub restarts: i64,
+    pub restarts_max: i64,
     /// The value of the annotation `pod-deletion-cost`: pods with a low cost are deleted first.
     pub deletion_cost: i32,
     /// A hash of the mutable fields that the pod's quota usage depends on.
-    pub usage_hash: u64,
+    pub quota_usage_hash: u64,
     /// The fields that the Job controller reads, if a Job owns or tracks the pod.
     pub job: Option<Box<JobPod>>,
 }
@@ -340,12 +340,18 @@ impl From<RawPod> for Pod {
         };
         let mut resource_claims =
             PodResourceClaim::with_statuses(&spec.resource_claims, &status.resource_claim_statuses);
-        resource_claims.extend(status.extended_resource_claim_status.map(|s| s.entry()));
+        resource_claims.extend(
+            status
+                .extended_resource_claim_status
+                .map(|s| s.to_pod_resource_claim()),
+        );
         let volumes = spec.volumes.iter();
         Pod {
-            usage_hash,
+            quota_usage_hash: usage_hash,
             target_node,
-            claims: volumes.filter_map(|v| v.claim(&metadata.name)).collect(),
+            pvc_names: volumes
+                .filter_map(|v| v.claim_name(&metadata.name))
+                .collect(),
             resource_claims,
             node_name: spec.node_name,
             tolerations: spec.tolerations,
@@ -357,7 +363,7 @@ impl From<RawPod> for Pod {
             disrupted_since: disrupted.and_then(|c| c.last_transition_time),
             scheduled_since: scheduled.and_then(|c| c.last_transition_time),
             ready_since: ready.and_then(|c| c.last_transition_time),
-            restarts: status
+            restarts_max: status
                 .container_statuses
                 .iter()
                 .map(|c| c.restart_count)

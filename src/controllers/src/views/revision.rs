@@ -16,7 +16,7 @@ pub struct ControllerRevision {
 
 impl ControllerRevision {
     /// The sort key of revisions, the oldest first.
-    pub fn age(&self) -> (i64, &Option<String>, &str) {
+    pub fn sort_key(&self) -> (i64, &Option<String>, &str) {
         let m = &self.metadata;
         (self.revision, &m.creation_timestamp, &m.name)
     }

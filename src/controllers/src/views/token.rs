@@ -31,7 +31,7 @@ pub enum Expiration {
     /// The token expires at this time.
     At(Timestamp),
     /// The expiration is not a valid time. Such a token counts as expired.
-    Unreadable,
+    Invalid,
 }
 
 impl Expiration {
@@ -40,7 +40,7 @@ impl Expiration {
         match self {
             Expiration::Never => false,
             Expiration::At(t) => t <= now,
-            Expiration::Unreadable => true,
+            Expiration::Invalid => true,
         }
     }
 }
@@ -66,12 +66,12 @@ impl BootstrapTokenSecret {
         match text.parse() {
             _ if text.is_empty() => Expiration::Never,
             Ok(t) => Expiration::At(t),
-            Err(_) => Expiration::Unreadable,
+            Err(_) => Expiration::Invalid,
         }
     }
 
     /// The token, if it may sign the ConfigMap `cluster-info` now.
-    pub fn signing(&self, now: Timestamp) -> Option<BootstrapToken> {
+    pub fn signing_token(&self, now: Timestamp) -> Option<BootstrapToken> {
         let text = format!("{}.{}", self.value("token-id"), self.value("token-secret"));
         let token = BootstrapToken::parse(&text)?;
         let signs = self.r#type == SECRET_TYPE
@@ -90,13 +90,13 @@ pub(crate) mod tests {
     use super::*;
 
     /// The Secret of the token `ID.0123456789abcdef`.
-    pub(crate) fn secret(id: &str, more: &[(&str, &str)]) -> Value {
+    pub(crate) fn secret(id: &str, overrides: &[(&str, &str)]) -> Value {
         let mut data = vec![
             ("token-id", id),
             ("token-secret", "0123456789abcdef"),
             ("usage-bootstrap-signing", "true"),
         ];
-        data.extend(more);
+        data.extend(overrides);
         let data: serde_json::Map<String, Value> = data
             .into_iter()
             .map(|(k, v)| (k.to_owned(), STANDARD.encode(v).into()))
@@ -113,7 +113,7 @@ pub(crate) mod tests {
         let signs = |more: &[(&str, &str)]| {
             let view: BootstrapTokenSecret =
                 serde_json::from_value(secret("abcdef", more)).expect("a secret");
-            view.signing(now).is_some()
+            view.signing_token(now).is_some()
         };
         assert!(signs(&[]) && signs(&[("expiration", "2030-01-01T00:00:01Z")]));
         for bad in [

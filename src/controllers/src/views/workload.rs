@@ -44,13 +44,15 @@ pub struct ReplicaSet {
 pub struct ReplicaSetSpec {
     pub replicas: Option<i32>,
     pub min_ready_seconds: i32,
-    #[serde(deserialize_with = "any_selector")]
+    #[serde(deserialize_with = "deserialize_selector_or_labels")]
     pub selector: Option<LabelSelector>,
     pub template: Option<Box<RawValue>>,
 }
 
 /// Reads a label selector, or the plain labels that a ReplicationController has in its place.
-fn any_selector<'de, D: Deserializer<'de>>(d: D) -> Result<Option<LabelSelector>, D::Error> {
+fn deserialize_selector_or_labels<'de, D: Deserializer<'de>>(
+    d: D,
+) -> Result<Option<LabelSelector>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum RawSelector {

@@ -30,7 +30,7 @@ async fn a_volume_and_a_claim_that_name_each_other_are_bound_although_their_clas
     reserved["spec"]["volumeAttributesClassName"] = "gold".into();
     fake.put(known::persistentvolumes(), reserved);
     let tasks = start(&fake);
-    let bound = wait_for_phase(&fake, "Bound").await;
+    let bound = wait_for_claim_phase(&fake, "Bound").await;
     assert_eq!(bound["status"]["currentVolumeAttributesClassName"], "gold");
     tasks.stop().await;
 }
@@ -45,7 +45,7 @@ async fn a_reserved_volume_that_is_too_small_is_not_bound_to_a_delayed_claim() {
     small["spec"]["capacity"]["storage"] = "1Mi".into();
     fake.put(known::persistentvolumes(), small);
     let tasks = start(&fake);
-    wait_for_phase(&fake, "Pending").await;
+    wait_for_claim_phase(&fake, "Pending").await;
     tasks.stop().await;
 }
 

@@ -36,7 +36,7 @@ fn claim(class: &str) -> Value {
         "spec": {"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}})
 }
 
-async fn wait_for_phase(fake: &FakeApi, phase: &str) -> Value {
+async fn wait_for_claim_phase(fake: &FakeApi, phase: &str) -> Value {
     let claims = known::persistentvolumeclaims();
     fake.wait_for(claims, phase, |c| {
         c.iter().all(|c| c["status"]["phase"] == phase)
@@ -61,12 +61,12 @@ async fn a_local_volume_is_provisioned_on_the_selected_node_and_removed_with_its
         "annotations": {"kontiki.dev/local-volumes": "/volumes"}}}),
     );
     fake.put(claims, claim("local"));
-    let mut waiting = wait_for_phase(&fake, "Pending").await;
+    let mut waiting = wait_for_claim_phase(&fake, "Pending").await;
     assert!(fake.objects(volumes).is_empty(), "no node is selected yet");
 
     waiting["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "n1"});
     fake.put(claims, waiting);
-    let bound = wait_for_phase(&fake, "Bound").await;
+    let bound = wait_for_claim_phase(&fake, "Bound").await;
     assert_eq!(bound["status"]["capacity"]["storage"], "1Gi");
     let volume = fake.objects(volumes).remove(0);
     assert_eq!(volume["metadata"]["name"], bound["spec"]["volumeName"]);
@@ -117,10 +117,10 @@ async fn a_volume_that_was_created_by_hand_is_bound_and_keeps_its_data() {
     let tasks = start(&fake);
     let volumes = known::persistentvolumes();
     fake.put(known::persistentvolumeclaims(), claim("manual"));
-    wait_for_phase(&fake, "Pending").await;
+    wait_for_claim_phase(&fake, "Pending").await;
     fake.put(volumes, json!({"metadata": {"name": "v"}, "spec": {"capacity": {"storage": "5Gi"}, "accessModes": ["ReadWriteOnce"],
         "storageClassName": "manual", "persistentVolumeReclaimPolicy": "Retain", "hostPath": {"path": "/data"}}}));
-    let bound = wait_for_phase(&fake, "Bound").await;
+    let bound = wait_for_claim_phase(&fake, "Bound").await;
     assert_eq!(bound["status"]["capacity"]["storage"], "5Gi");
     fake.remove(known::persistentvolumeclaims(), "ns", "data");
     fake.wait_for(volumes, "be released", |v| {
@@ -285,7 +285,7 @@ async fn a_claim_without_a_class_gets_a_default_that_is_created_later() {
     let mut early = claim("");
     early["spec"]["storageClassName"] = Value::Null;
     fake.put(known::persistentvolumeclaims(), early);
-    wait_for_phase(&fake, "Pending").await;
+    wait_for_claim_phase(&fake, "Pending").await;
     let annotations = json!({"storageclass.kubernetes.io/is-default-class": "true"});
     fake.put(
         known::storageclasses(),

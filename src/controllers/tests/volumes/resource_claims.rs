@@ -17,7 +17,7 @@ fn consumer(pod: &Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_claim_from_a_template_is_created_once_and_ends_with_its_pod() {
+async fn a_claim_from_a_template_is_created_once_and_deleted_when_its_pod_terminates() {
     let fake = FakeApi::default();
     let tasks = start(&fake);
     put_pod(
@@ -87,11 +87,15 @@ async fn a_shared_claim_is_deallocated_after_its_last_pod() {
         json!({"metadata": metadata, "status": status}),
     );
     let wait_for_consumers = async |consumers: Value| {
-        let has_them = |c: &[Value]| {
+        let has_consumers = |c: &[Value]| {
             c[0]["status"]["reservedFor"] == consumers && c[0]["status"]["allocation"].is_object()
         };
-        fake.wait_for(known::resourceclaims(), "update the consumers", has_them)
-            .await;
+        fake.wait_for(
+            known::resourceclaims(),
+            "update the consumers",
+            has_consumers,
+        )
+        .await;
     };
     wait_for_consumers(json!([consumer(&first), consumer(&second)])).await;
     fake.remove(known::pods(), "ns", "a");

@@ -12,10 +12,10 @@ use kontiki_reconcile::volumes::SELECTED_NODE;
 use kontiki_reconcile::{Client, DeleteOptions, PatchKind};
 use serde_json::{Value, json};
 
-use super::{claim, start, wait_for_phase};
+use super::{claim, start, wait_for_claim_phase};
 
 /// Creates a node and the bound claim `data`. Returns the name of the claim's volume.
-async fn provision(fake: &FakeApi) -> String {
+async fn provision_source_claim(fake: &FakeApi) -> String {
     let class = json!({"metadata": {"name": "local"}, "provisioner": "kontiki.dev/local", "volumeBindingMode": "WaitForFirstConsumer"});
     fake.put(known::storageclasses(), class);
     let default = json!({"snapshot.storage.kubernetes.io/is-default-class": "true"});
@@ -30,7 +30,7 @@ async fn provision(fake: &FakeApi) -> String {
     data["metadata"]["annotations"] = json!({SELECTED_NODE: "n1"});
     fake.put(known::persistentvolumeclaims(), data);
     text(
-        &wait_for_phase(fake, "Bound").await,
+        &wait_for_claim_phase(fake, "Bound").await,
         &["spec", "volumeName"],
     )
     .to_owned()
@@ -39,7 +39,7 @@ async fn provision(fake: &FakeApi) -> String {
 async fn annotate(
     fake: &FakeApi,
     resource: &'static kontiki_api::Resource,
-    at: (&str, &str),
+    key: (&str, &str),
     annotations: Value,
 ) {
     let (client, patch) = (
@@ -47,13 +47,13 @@ async fn annotate(
         json!({"metadata": {"annotations": annotations}}),
     );
     client
-        .patch(resource, at, "", PatchKind::Merge, &patch)
+        .patch(resource, key, "", PatchKind::Merge, &patch)
         .await
         .expect("it exists");
 }
 
 /// Waits for the request of a copy whose name has this prefix, and answers it as the kubelet does. Returns the name and the request.
-async fn answer_copy(fake: &FakeApi, prefix: &str, result: Value) -> (String, Value) {
+async fn answer_copy_request(fake: &FakeApi, prefix: &str, result: Value) -> (String, Value) {
     let request = |nodes: &[Value]| {
         let all =
             serde_json::from_str(text(&nodes[0], &["metadata", "annotations", COPY_REQUESTS]));
@@ -78,7 +78,7 @@ async fn answer_copy(fake: &FakeApi, prefix: &str, result: Value) -> (String, Va
 }
 
 /// Creates the claim `copy`, whose name sorts before `data`.
-fn put_copy(fake: &FakeApi, source: &Value, size: &str) {
+fn put_target_claim(fake: &FakeApi, source: &Value, size: &str) {
     let mut copy = claim("local");
     copy["metadata"]["name"] = "copy".into();
     copy["spec"]["dataSource"] = source.clone();
@@ -87,7 +87,7 @@ fn put_copy(fake: &FakeApi, source: &Value, size: &str) {
 }
 
 /// Selects the node of the source for the claim `copy`, as the scheduler does.
-async fn schedule_copy(fake: &FakeApi) {
+async fn schedule_target_claim(fake: &FakeApi) {
     let claims = known::persistentvolumeclaims();
     fake.wait_for(claims, "showed the node of the source", |c| {
         c[0]["metadata"]["annotations"][SOURCE_NODE] == "n1"
@@ -107,11 +107,11 @@ async fn wait_for_event(fake: &FakeApi, part: &str) {
 async fn a_snapshot_is_taken_restored_and_removed() {
     let fake = FakeApi::default();
     let tasks = start(&fake);
-    let volume = provision(&fake).await;
+    let volume = provision_source_claim(&fake).await;
     let (snapshots, claims) = (VolumeSnapshot::resource(), known::persistentvolumeclaims());
     let snapshot = json!({"metadata": {"namespace": "ns", "name": "s"}, "spec": {"source": {"persistentVolumeClaimName": "data"}}});
     fake.put(snapshots, snapshot);
-    let (_, request) = answer_copy(&fake, "snapshot-", json!({"failed": "no space"})).await;
+    let (_, request) = answer_copy_request(&fake, "snapshot-", json!({"failed": "no space"})).await;
     assert_eq!(
         (&request["source"], &request["claim"]),
         (&json!(volume), &json!(["ns", "data"]))
@@ -131,7 +131,7 @@ async fn a_snapshot_is_taken_restored_and_removed() {
         "the claim is protected"
     );
 
-    let (directory, _) = answer_copy(&fake, "snapshot-", json!("done")).await;
+    let (directory, _) = answer_copy_request(&fake, "snapshot-", json!("done")).await;
     fake.wait_for(snapshots, "became ready", |s| {
         s[0]["status"]["readyToUse"] == true
     })
@@ -145,21 +145,21 @@ async fn a_snapshot_is_taken_restored_and_removed() {
         .await;
 
     // The snapshot stays until the claim has its data.
-    put_copy(
+    put_target_claim(
         &fake,
         &json!({"apiGroup": SNAPSHOT_GROUP, "kind": "VolumeSnapshot", "name": "s"}),
         "2Gi",
     );
-    schedule_copy(&fake).await;
+    schedule_target_claim(&fake).await;
     let client = Client::new(fake.api(), "test");
     client
         .delete(snapshots, "ns", "s", &DeleteOptions::default())
         .await
         .expect("it exists");
     wait_for_event(&fake, "being used to restore").await;
-    let (_, request) = answer_copy(&fake, "pvc-", json!("done")).await;
+    let (_, request) = answer_copy_request(&fake, "pvc-", json!("done")).await;
     assert_eq!(request["source"], *directory);
-    wait_for_phase(&fake, "Bound").await;
+    wait_for_claim_phase(&fake, "Bound").await;
 
     fake.wait_for(known::nodes(), "have a discard request", |n| {
         n[0]["metadata"]["annotations"][DISCARD_REQUESTS] == *directory
@@ -183,23 +183,24 @@ async fn a_snapshot_is_taken_restored_and_removed() {
 async fn a_clone_is_bound_only_with_the_data_of_its_source() {
     let fake = FakeApi::default();
     let tasks = start(&fake);
-    let volume = provision(&fake).await;
+    let volume = provision_source_claim(&fake).await;
     let (claims, source) = (
         known::persistentvolumeclaims(),
         json!({"kind": "PersistentVolumeClaim", "name": "data"}),
     );
-    put_copy(&fake, &source, "1Mi");
+    put_target_claim(&fake, &source, "1Mi");
     wait_for_event(&fake, "has 1Gi, which is more than the claim requests").await;
     fake.remove(claims, "ns", "copy");
 
-    put_copy(&fake, &source, "1Gi");
-    schedule_copy(&fake).await;
-    let (target, request) = answer_copy(&fake, "pvc-", json!({"failed": "no reflinks"})).await;
+    put_target_claim(&fake, &source, "1Gi");
+    schedule_target_claim(&fake).await;
+    let (target, request) =
+        answer_copy_request(&fake, "pvc-", json!({"failed": "no reflinks"})).await;
     assert_eq!(request["source"], *volume);
     wait_for_event(&fake, "failed to provision volume: no reflinks").await;
     assert_eq!(fake.objects(claims)[0]["status"]["phase"], "Pending");
-    answer_copy(&fake, "pvc-", json!("done")).await;
-    wait_for_phase(&fake, "Bound").await;
+    answer_copy_request(&fake, "pvc-", json!("done")).await;
+    wait_for_claim_phase(&fake, "Bound").await;
     let copy = &fake.objects(claims)[0];
     assert_eq!(
         (name(copy), text(copy, &["spec", "volumeName"])),

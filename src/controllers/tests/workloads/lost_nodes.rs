@@ -26,7 +26,7 @@ impl Clock for RuntimeClock {
 }
 
 /// Starts one controller with a [`RuntimeClock`].
-fn start_paused(fake: &FakeApi, controller: &str) -> Tasks {
+fn start_with_runtime_clock(fake: &FakeApi, controller: &str) -> Tasks {
     let config = Config {
         clock: Arc::new(RuntimeClock(Instant::now())),
         ..Config::default()
@@ -35,7 +35,7 @@ fn start_paused(fake: &FakeApi, controller: &str) -> Tasks {
 }
 
 /// Renews the Leases of some nodes once a second.
-async fn renew(fake: &FakeApi, nodes: &[&str], seconds: u64) {
+async fn renew_leases_for(fake: &FakeApi, nodes: &[&str], seconds: u64) {
     for _ in 0..seconds {
         for name in nodes {
             let spec = json!({"renewTime": format!("{:?}", Instant::now())});
@@ -47,7 +47,7 @@ async fn renew(fake: &FakeApi, nodes: &[&str], seconds: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silent_nodes_are_tainted_one_by_one_unless_all_are_silent() {
+async fn nodes_without_heartbeats_get_no_execute_one_by_one_unless_all_nodes_are_down() {
     let fake = FakeApi::default();
     for name in ["a", "b", "c", "d"] {
         let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
@@ -56,8 +56,8 @@ async fn silent_nodes_are_tainted_one_by_one_unless_all_are_silent() {
             json!({"metadata": {"name": name}, "spec": {}, "status": status}),
         );
     }
-    let tasks = start_paused(&fake, "node-lifecycle");
-    let tainted = || {
+    let tasks = start_with_runtime_clock(&fake, "node-lifecycle");
+    let taint_counts = || {
         let nodes = fake.objects(known::nodes());
         let taints: Vec<&Value> = nodes
             .iter()
@@ -66,14 +66,14 @@ async fn silent_nodes_are_tainted_one_by_one_unless_all_are_silent() {
         ["NoSchedule", "NoExecute"]
             .map(|effect| taints.iter().filter(|t| t["effect"] == effect).count())
     };
-    renew(&fake, &["a", "b"], 48).await;
-    assert_eq!(tainted(), [0, 0]);
-    renew(&fake, &["a", "b"], 6).await;
-    assert_eq!(tainted(), [2, 1]);
-    renew(&fake, &["a", "b"], 60).await;
-    assert_eq!(tainted(), [2, 2]);
-    renew(&fake, &[], 60).await;
-    assert_eq!(tainted(), [4, 0]);
+    renew_leases_for(&fake, &["a", "b"], 48).await;
+    assert_eq!(taint_counts(), [0, 0]);
+    renew_leases_for(&fake, &["a", "b"], 6).await;
+    assert_eq!(taint_counts(), [2, 1]);
+    renew_leases_for(&fake, &["a", "b"], 60).await;
+    assert_eq!(taint_counts(), [2, 2]);
+    renew_leases_for(&fake, &[], 60).await;
+    assert_eq!(taint_counts(), [4, 0]);
     tasks.stop().await;
 }
 
@@ -85,7 +85,7 @@ async fn the_pod_of_a_deleted_node_fails_as_disrupted() {
     let pod =
         json!({"metadata": metadata, "spec": {"nodeName": "gone"}, "status": {"phase": "Running"}});
     fake.put(known::pods(), pod);
-    let tasks = start_paused(&fake, "pod-garbage-collector");
+    let tasks = start_with_runtime_clock(&fake, "pod-garbage-collector");
     sleep(Duration::from_secs(90)).await;
     let pod = fake
         .object(known::pods(), "ns", "p")
@@ -130,7 +130,7 @@ async fn only_a_cancelled_eviction_is_reported_as_cancelled() {
         "Cancelling deletion of Pod ns/spared",
         "Marking for deletion Pod ns/evicted",
     ];
-    let tasks = start_paused(&fake, "taint-eviction");
+    let tasks = start_with_runtime_clock(&fake, "taint-eviction");
     sleep(Duration::from_secs(10)).await;
     fake.remove(known::pods(), "ns", "deleted");
     sleep(Duration::from_secs(10)).await;

@@ -2,8 +2,8 @@
 
 #[path = "../support/fixture.rs"]
 mod fixture;
-mod interrupted;
 mod large_sets;
+mod leader_changes;
 mod lost_nodes;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -39,7 +39,7 @@ fn deployment(replicas: i32, image: &str) -> Value {
 }
 
 /// Makes every pod ready until the deployment is complete.
-async fn run_pods_until_complete(fake: &FakeApi, replicas: i64) {
+async fn simulate_kubelet_until_rolled_out(fake: &FakeApi, replicas: i64) {
     for _ in 0..1000 {
         for mut p in fake.objects(known::pods()) {
             if p["status"]["phase"] != "Running" {
@@ -77,7 +77,7 @@ async fn a_deployment_rolls_out_without_extra_pods() {
     let fake = FakeApi::default();
     let tasks = start(&fake);
     fake.put(known::deployments(), deployment(3, "one"));
-    run_pods_until_complete(&fake, 3).await;
+    simulate_kubelet_until_rolled_out(&fake, 3).await;
     let created = |fake: &FakeApi| {
         fake.requests()
             .iter()
@@ -92,7 +92,7 @@ async fn a_deployment_rolls_out_without_extra_pods() {
     d["spec"]["template"]["spec"]["containers"][0]["image"] = "two".into();
     d["metadata"]["generation"] = 2.into();
     fake.put(known::deployments(), d);
-    run_pods_until_complete(&fake, 3).await;
+    simulate_kubelet_until_rolled_out(&fake, 3).await;
     assert_eq!(created(&fake), 6);
     let pods = fake.objects(known::pods());
     assert!(
@@ -192,7 +192,7 @@ async fn a_replication_controller_selects_pods_by_plain_labels() {
 }
 
 #[tokio::test]
-async fn created_pods_of_a_partly_failed_batch_count() {
+async fn pods_created_by_a_partly_failed_batch_are_counted() {
     let fake = FakeApi::default();
     // Pods are created in batches of one and two; the first of the second batch fails.
     let creations = AtomicUsize::new(0);
@@ -211,8 +211,8 @@ async fn created_pods_of_a_partly_failed_batch_count() {
     let pods = fake.objects(known::pods());
     fake.wait_for(known::events(), "an event for each of them", |events| {
         pods.iter().all(|p| {
-            let made = format!("Created pod: {}", object::name(p));
-            events.iter().any(|e| e["message"] == made)
+            let message = format!("Created pod: {}", object::name(p));
+            events.iter().any(|e| e["message"] == message)
         })
     })
     .await;
@@ -220,7 +220,7 @@ async fn created_pods_of_a_partly_failed_batch_count() {
 }
 
 /// Makes every pod ready, and removes pods that are being deleted.
-fn run_pods(fake: &FakeApi) {
+fn simulate_kubelet(fake: &FakeApi) {
     for mut p in fake.objects(known::pods()) {
         if !p["metadata"]["deletionTimestamp"].is_null() {
             fake.remove(known::pods(), "ns", object::name(&p));
@@ -233,9 +233,9 @@ fn run_pods(fake: &FakeApi) {
 }
 
 /// Makes pods ready until `is_done` returns true for the list of pods, sorted by name.
-async fn run_pods_until(fake: &FakeApi, is_done: impl Fn(&[Value]) -> bool) {
+async fn simulate_kubelet_until(fake: &FakeApi, is_done: impl Fn(&[Value]) -> bool) {
     for _ in 0..1000 {
-        run_pods(fake);
+        simulate_kubelet(fake);
         let mut pods = fake.objects(known::pods());
         pods.sort_by_key(|p| object::name(p).to_owned());
         if is_done(&pods) {
@@ -280,7 +280,7 @@ async fn a_statefulset_keeps_names_and_volumes_over_an_update() {
         let names = pods.iter().map(|p| object::name(p).to_owned());
         names.collect::<Vec<_>>()
     };
-    run_pods_until(&fake, |p| names(p) == ["db-0", "db-1"]).await;
+    simulate_kubelet_until(&fake, |p| names(p) == ["db-0", "db-1"]).await;
     assert_eq!(names(&fake.objects(claims)), ["data-db-0", "data-db-1"]);
     fake.wait_for(statefulsets, "two ready pods", |s| {
         s[0]["status"]["readyReplicas"] == 2
@@ -291,8 +291,8 @@ async fn a_statefulset_keeps_names_and_volumes_over_an_update() {
     set["spec"]["template"]["spec"]["containers"][0]["image"] = "two".into();
     set["metadata"]["generation"] = 2.into();
     fake.put(statefulsets, set);
-    run_pods_until(&fake, |p| images(p) == ["two", "two"]).await;
-    run_pods(&fake);
+    simulate_kubelet_until(&fake, |p| images(p) == ["two", "two"]).await;
+    simulate_kubelet(&fake);
     fake.wait_for(statefulsets, "a complete update", |s| {
         let status = &s[0]["status"];
         status["updatedReplicas"] == 2 && status["currentRevision"] == status["updateRevision"]
@@ -327,7 +327,7 @@ async fn a_daemonset_runs_one_pod_on_each_node() {
         },
     });
     fake.put(daemonsets, set);
-    run_pods_until(&fake, |p| p.len() == 2).await;
+    simulate_kubelet_until(&fake, |p| p.len() == 2).await;
     fake.wait_for(daemonsets, "a pod on both nodes", |s| {
         let status = &s[0]["status"];
         status["numberAvailable"] == 2 && status["desiredNumberScheduled"] == 2
@@ -338,11 +338,11 @@ async fn a_daemonset_runs_one_pod_on_each_node() {
     set["spec"]["template"]["spec"]["containers"][0]["image"] = "two".into();
     set["metadata"]["generation"] = 2.into();
     fake.put(daemonsets, set);
-    run_pods_until(&fake, |p| images(p) == ["two", "two"]).await;
+    simulate_kubelet_until(&fake, |p| images(p) == ["two", "two"]).await;
     fake.put(
         known::nodes(),
         json!({"metadata": {"name": "n3", "labels": {"disk": "ssd"}}}),
     );
-    run_pods_until(&fake, |p| images(p) == ["two"; 3]).await;
+    simulate_kubelet_until(&fake, |p| images(p) == ["two"; 3]).await;
     tasks.stop().await;
 }

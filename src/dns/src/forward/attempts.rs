@@ -25,7 +25,7 @@ impl Forwarder {
         upstreams: &[Arc<Upstream>],
         question: &Question,
     ) -> Result<Message, ForwardError> {
-        let order = order(upstreams);
+        let order = order_by_health(upstreams);
         match order.first().map(|u| u.health()) {
             None => return Err(ForwardError::NoUpstreams),
             Some(UpstreamHealth::Up) => {}
@@ -46,7 +46,7 @@ impl Forwarder {
                 Some(Err(UpstreamError::Refused(code))) => {
                     refusals += 1;
                     if refusals >= order.len() {
-                        return Ok(failure(code));
+                        return Ok(error_response(code));
                     }
                 }
                 // The next resolver is tried at once.
@@ -66,10 +66,10 @@ impl Forwarder {
         let result = match tokio::time::timeout(ATTEMPT_INTERVAL, &mut query).await {
             Ok(result) => result,
             Err(_) => {
-                self.monitor(upstream);
+                self.start_health_checks(upstream);
                 let rest = ATTEMPT_DEADLINE - ATTEMPT_INTERVAL;
                 let late_result = tokio::time::timeout(rest, query).await;
-                late_result.unwrap_or(Err(UpstreamError::Silent))
+                late_result.unwrap_or(Err(UpstreamError::Timeout))
             }
         };
         let code = match &result {
@@ -78,12 +78,12 @@ impl Forwarder {
             Err(e) => {
                 tracing::debug!(upstream = %upstream.address, name = %question.name, error = %e, "a resolver failed");
                 if matches!(e, UpstreamError::Io(_)) {
-                    self.monitor(upstream);
+                    self.start_health_checks(upstream);
                 }
                 return result;
             }
         };
-        upstream.answered();
+        upstream.mark_responsive();
         self.metrics
             .record_upstream_response(upstream.address, code, started.elapsed());
         result
@@ -91,14 +91,14 @@ impl Forwarder {
 }
 
 /// The healthy resolvers first, otherwise in the configured order. Resolvers that forward to this server are left out.
-fn order(upstreams: &[Arc<Upstream>]) -> Vec<Arc<Upstream>> {
+fn order_by_health(upstreams: &[Arc<Upstream>]) -> Vec<Arc<Upstream>> {
     let mut by_health: Vec<(UpstreamHealth, &Arc<Upstream>)> =
         upstreams.iter().map(|u| (u.health(), u)).collect();
-    by_health.retain(|(health, _)| *health != UpstreamHealth::Loops);
+    by_health.retain(|(health, _)| *health != UpstreamHealth::Looping);
     by_health.sort_by_key(|(health, _)| *health);
     by_health.into_iter().map(|(_, u)| u.clone()).collect()
 }
 
-fn failure(code: ResponseCode) -> Message {
+fn error_response(code: ResponseCode) -> Message {
     Message::error_msg(0, OpCode::Query, code)
 }

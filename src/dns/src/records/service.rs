@@ -7,7 +7,7 @@ use hickory_proto::rr::rdata::SRV;
 use hickory_proto::rr::{Name, RData, RecordType};
 
 use super::{RecordQuery, Zone, ZoneLookup, fully_qualified};
-use crate::cluster::{ClusterCache, EndpointHost};
+use crate::cluster_cache::{ClusterCache, EndpointHost};
 use crate::views::{PortView, ServiceView};
 
 /// The sum of the equal weights of a service's SRV records, up to rounding.
@@ -28,11 +28,11 @@ impl Zone {
         &self,
         cluster: &ClusterCache,
         service: &ServiceView,
-        below: &[&str],
+        leading_labels: &[&str],
         query: &RecordQuery<'_>,
     ) -> ZoneLookup {
         if service.is_external_name() {
-            return match (below, alias_target(&service.spec.external_name)) {
+            return match (leading_labels, alias_target(&service.spec.external_name)) {
                 ([], Some(target)) => ZoneLookup::Alias(target),
                 _ => ZoneLookup::NotFound,
             };
@@ -43,16 +43,16 @@ impl Zone {
             return ZoneLookup::NotFound;
         }
         let hosts = hosts.as_deref();
-        match (below, hosts) {
+        match (leading_labels, hosts) {
             ([], _) => {
                 let mut data = match hosts {
                     Some(hosts) => query.addresses(hosts.iter().map(|h| h.ip)),
-                    None => query.addresses(service.ips()),
+                    None => query.addresses(service.cluster_ips()),
                 };
-                if !matches!(query.kind, RecordType::SRV | RecordType::ANY) {
+                if !matches!(query.record_type, RecordType::SRV | RecordType::ANY) {
                     return ZoneLookup::Data(data);
                 }
-                let (ports, addresses) = self.ports(service, hosts, query, |_| true);
+                let (ports, addresses) = self.srv_records(service, hosts, query, |_| true);
                 data.extend(ports);
                 ZoneLookup::WithAddresses(data, addresses)
             }
@@ -84,7 +84,7 @@ impl Zone {
                         && p.name.eq_ignore_ascii_case(port)
                         && p.has_protocol(protocol)
                 };
-                let (ports, addresses) = self.ports(service, hosts, query, matches);
+                let (ports, addresses) = self.srv_records(service, hosts, query, matches);
                 if ports.is_empty() {
                     ZoneLookup::NotFound
                 } else {
@@ -96,7 +96,7 @@ impl Zone {
     }
 
     /// The SRV data of the matching ports, and the addresses of their targets.
-    fn ports(
+    fn srv_records(
         &self,
         service: &ServiceView,
         hosts: Option<&[EndpointHost]>,
@@ -125,7 +125,7 @@ impl Zone {
         targets.sort_unstable();
         targets.dedup();
         let weight = u16::try_from((WEIGHTS_SUM / targets.len().max(1)).max(1)).unwrap_or(1);
-        query.arrange(&mut targets);
+        query.rotate_and_truncate(&mut targets);
         let name = |label: &str| match label {
             "" => Some(service_name.clone()),
             label => service_name.prepend_label(label).ok(),
@@ -142,7 +142,10 @@ impl Zone {
                     .filter_map(|h| Some((name(&h.label)?, h.ip)))
                     .collect()
             }
-            None => service.ips().map(|ip| (service_name.clone(), ip)).collect(),
+            None => service
+                .cluster_ips()
+                .map(|ip| (service_name.clone(), ip))
+                .collect(),
         };
         (data, addresses)
     }
@@ -151,20 +154,20 @@ impl Zone {
 impl RecordQuery<'_> {
     /// The addresses of the queried family, rotated and limited for the answer.
     fn addresses(&self, ips: impl Iterator<Item = IpAddr>) -> Vec<RData> {
-        let wanted = |ip: &IpAddr| match self.kind {
+        let has_queried_family = |ip: &IpAddr| match self.record_type {
             RecordType::A => ip.is_ipv4(),
             RecordType::AAAA => ip.is_ipv6(),
             RecordType::ANY => true,
             _ => false,
         };
-        let mut ips: Vec<IpAddr> = ips.filter(wanted).collect();
+        let mut ips: Vec<IpAddr> = ips.filter(has_queried_family).collect();
         ips.dedup();
-        self.arrange(&mut ips);
+        self.rotate_and_truncate(&mut ips);
         ips.into_iter().map(RData::from).collect()
     }
 
     /// Rotates the records and truncates them to the limit.
-    fn arrange<T>(&self, records: &mut Vec<T>) {
+    fn rotate_and_truncate<T>(&self, records: &mut Vec<T>) {
         if !records.is_empty() {
             let first = self.rotation % records.len();
             records.rotate_left(first);

@@ -6,14 +6,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::{IncomingRequest, Server};
-use crate::message::{self, Parsed, TCP_BYTES_MAX};
+use crate::message::{self, ParsedPacket, TCP_BYTES_MAX};
 use crate::metrics::Transport;
 
 /// The maximum number of connections, in total and per client address. Further connections are closed at once.
@@ -65,7 +65,7 @@ impl Server {
             let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,
                 Err(e) => {
-                    tracing::warn!(error = chain(&e), "accepting a DNS connection failed");
+                    tracing::warn!(error = error_chain(&e), "accepting a DNS connection failed");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
@@ -77,7 +77,7 @@ impl Server {
             self.tasks.spawn_transient("dns-connection", async move {
                 let served = token.run_until_cancelled(server.serve(stream, peer)).await;
                 if let Some(Err(e)) = served {
-                    tracing::debug!(error = chain(&e), %peer, "a DNS connection ended");
+                    tracing::debug!(error = error_chain(&e), %peer, "a DNS connection ended");
                 }
                 drop(connection);
             });
@@ -88,14 +88,16 @@ impl Server {
         while let Some(request) = timeout(TIMEOUT, read_message(&mut stream)).await?? {
             let incoming = IncomingRequest::now(peer, Transport::Tcp, &request);
             let answer = match message::parse(&request) {
-                Parsed::Ignored => return Ok(()),
-                Parsed::Refused(m) => self.encode(&incoming, None, &m, TCP_BYTES_MAX),
-                Parsed::Request(request) => {
+                ParsedPacket::Ignored => return Ok(()),
+                ParsedPacket::ErrorResponse(m) => {
+                    self.encode_and_count(&incoming, None, &m, TCP_BYTES_MAX)
+                }
+                ParsedPacket::Request(request) => {
                     let m = match self.resolver.try_answer(&request, TCP_BYTES_MAX) {
                         Some(m) => m,
                         None => self.resolver.answer(&request, TCP_BYTES_MAX).await,
                     };
-                    self.encode(&incoming, Some(&request), &m, TCP_BYTES_MAX)
+                    self.encode_and_count(&incoming, Some(&request), &m, TCP_BYTES_MAX)
                 }
             };
             let Some(answer) = answer else { return Ok(()) };

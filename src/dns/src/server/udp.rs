@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use hickory_proto::op::{Message, ResponseCode};
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use tokio::net::UdpSocket;
 
 use super::{IncomingRequest, Server};
-use crate::message::{self, DnsRequest, Parsed, UDP_BYTES_MAX};
+use crate::message::{self, DnsRequest, ParsedPacket, UDP_BYTES_MAX};
 use crate::metrics::Transport;
 
 /// The maximum number of waiting requests. Further requests get SERVFAIL.
@@ -28,7 +28,7 @@ impl Server {
             match received {
                 Ok((n, peer)) => self.handle(&buffer[..n], peer, &socket).await,
                 // The kernel reports earlier answers that could not be delivered; no request is lost.
-                Err(e) => tracing::debug!(error = chain(&e), "receiving over UDP failed"),
+                Err(e) => tracing::debug!(error = error_chain(&e), "receiving over UDP failed"),
             }
         }
     }
@@ -36,16 +36,16 @@ impl Server {
     async fn handle(self: &Arc<Self>, packet: &[u8], peer: SocketAddr, socket: &Arc<UdpSocket>) {
         let incoming = IncomingRequest::now(peer, Transport::Udp, packet);
         let request = match message::parse(packet) {
-            Parsed::Ignored => return,
-            Parsed::Refused(m) => return self.send(&incoming, None, &m, socket).await,
-            Parsed::Request(request) => request,
+            ParsedPacket::Ignored => return,
+            ParsedPacket::ErrorResponse(m) => return self.send(&incoming, None, &m, socket).await,
+            ParsedPacket::Request(request) => request,
         };
         let limit = message::udp_limit_bytes(&request.message);
         if let Some(m) = self.resolver.try_answer(&request, limit) {
             return self.send(&incoming, Some(&request), &m, socket).await;
         }
-        let Ok(permit) = self.waiting.clone().try_acquire_owned() else {
-            let m = message::reply(&request.message, ResponseCode::ServFail);
+        let Ok(permit) = self.waiting_udp_permits.clone().try_acquire_owned() else {
+            let m = message::empty_response(&request.message, ResponseCode::ServFail);
             return self.send(&incoming, Some(&request), &m, socket).await;
         };
         let (server, socket) = (self.clone(), socket.clone());
@@ -68,11 +68,11 @@ impl Server {
         socket: &UdpSocket,
     ) {
         let limit = request.map_or(UDP_BYTES_MAX, |r| message::udp_limit_bytes(&r.message));
-        let Some(bytes) = self.encode(incoming, request, answer, limit) else {
+        let Some(bytes) = self.encode_and_count(incoming, request, answer, limit) else {
             return;
         };
         if let Err(e) = socket.send_to(&bytes, incoming.peer).await {
-            tracing::debug!(error = chain(&e), peer = %incoming.peer, "an answer could not be sent");
+            tracing::debug!(error = error_chain(&e), peer = %incoming.peer, "an answer could not be sent");
         }
     }
 }

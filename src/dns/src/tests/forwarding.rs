@@ -59,11 +59,11 @@ impl FakeUpstream {
     }
 
     /// A resolver that gives every name the same address.
-    pub(super) async fn with(ip: [u8; 4]) -> FakeUpstream {
-        FakeUpstream::start(move |m| Some(address_for(m, ip))).await
+    pub(super) async fn with_fixed_address(ip: [u8; 4]) -> FakeUpstream {
+        FakeUpstream::start(move |m| Some(address_response(m, ip))).await
     }
 
-    async fn silent() -> FakeUpstream {
+    async fn unresponsive() -> FakeUpstream {
         FakeUpstream::start(|_| None).await
     }
 
@@ -72,8 +72,8 @@ impl FakeUpstream {
     }
 }
 
-fn address_for(message: &Message, ip: [u8; 4]) -> Message {
-    let mut answer = message::reply(message, ResponseCode::NoError);
+fn address_response(message: &Message, ip: [u8; 4]) -> Message {
+    let mut answer = message::empty_response(message, ResponseCode::NoError);
     let record = |last| {
         let ip = IpAddr::from([ip[0], ip[1], ip[2], last]);
         Record::from_rdata(message.queries[0].name().clone(), 1, RData::from(ip))
@@ -83,22 +83,24 @@ fn address_for(message: &Message, ip: [u8; 4]) -> Message {
 }
 
 fn refusal(message: &Message) -> Message {
-    message::reply(message, ResponseCode::Refused)
+    message::empty_response(message, ResponseCode::Refused)
 }
 
 #[tokio::test]
-async fn concurrent_requests_share_a_query_and_keep_their_spelling() {
-    let peer = FakeUpstream::with([192, 0, 2, 7]).await;
+async fn concurrent_requests_share_a_query_and_keep_their_letter_case() {
+    let peer = FakeUpstream::with_fixed_address([192, 0, 2, 7]).await;
     let server = TestServer::start(vec![peer.address]).await;
     let spellings = ["Example.test.", "example.TEST.", "eXample.test."];
     let all = spellings.iter().cycle().take(12);
     let all = all.map(|s| async { (*s, server.query(s, RecordType::A).await) });
     for (spelling, m) in futures::future::join_all(all).await {
-        assert_eq!(data(&m.answers), [format!("{spelling} 192.0.2.7")]);
+        assert_eq!(record_texts(&m.answers), [format!("{spelling} 192.0.2.7")]);
         assert_eq!(m.queries[0].name().to_ascii(), spelling);
         assert!(!m.metadata.authoritative);
     }
-    let aliased = server.lookup("away.default.svc.cluster.local.").await;
+    let aliased = server
+        .lookup_a_records("away.default.svc.cluster.local.")
+        .await;
     assert_eq!(
         aliased,
         [
@@ -113,12 +115,15 @@ async fn concurrent_requests_share_a_query_and_keep_their_spelling() {
 #[tokio::test]
 async fn a_silent_resolver_is_skipped_and_later_tried_last() {
     let (silent, good) = (
-        FakeUpstream::silent().await,
-        FakeUpstream::with([192, 0, 2, 7]).await,
+        FakeUpstream::unresponsive().await,
+        FakeUpstream::with_fixed_address([192, 0, 2, 7]).await,
     );
     let server = TestServer::start(vec![silent.address, good.address]).await;
     let started = std::time::Instant::now();
-    assert_eq!(server.lookup("a.test.").await, ["a.test. 192.0.2.7"]);
+    assert_eq!(
+        server.lookup_a_records("a.test.").await,
+        ["a.test. 192.0.2.7"]
+    );
     assert!(
         started.elapsed() < Duration::from_secs(4), // clients time out after five seconds
         "{:?}",
@@ -128,7 +133,7 @@ async fn a_silent_resolver_is_skipped_and_later_tried_last() {
     eventually("the silent resolver is not tried first", || async {
         count.set(count.get() + 1);
         let name = format!("b{}.test.", count.get());
-        server.lookup(&name).await;
+        server.lookup_a_records(&name).await;
         !silent.queries().contains(&name)
     })
     .await;
@@ -137,19 +142,22 @@ async fn a_silent_resolver_is_skipped_and_later_tried_last() {
 
 #[tokio::test]
 async fn an_expired_answer_is_used_while_no_resolver_answers() {
-    let works = Arc::new(AtomicBool::new(true));
-    let still = works.clone();
+    let is_up = Arc::new(AtomicBool::new(true));
+    let is_up_in_upstream = is_up.clone();
     let peer = FakeUpstream::start(move |m| {
-        still
+        is_up_in_upstream
             .load(Ordering::SeqCst)
-            .then(|| address_for(m, [192, 0, 2, 7]))
+            .then(|| address_response(m, [192, 0, 2, 7]))
     })
     .await;
     let server = TestServer::start(vec![peer.address]).await;
-    server.lookup("a.test.").await;
-    works.store(false, Ordering::SeqCst);
+    server.lookup_a_records("a.test.").await;
+    is_up.store(false, Ordering::SeqCst);
     eventually("the answer expires and is still used", || async {
-        assert_eq!(server.lookup("a.test.").await, ["a.test. 192.0.2.7"]);
+        assert_eq!(
+            server.lookup_a_records("a.test.").await,
+            ["a.test. 192.0.2.7"]
+        );
         let stale = "coredns_cache_served_stale_total{server=\"dns://:53\"}";
         server.metrics.encode().contains(stale)
     })
@@ -160,15 +168,18 @@ async fn an_expired_answer_is_used_while_no_resolver_answers() {
 #[tokio::test]
 async fn a_refusal_is_forwarded_and_cached_if_no_resolver_answers() {
     let refuses = FakeUpstream::start(|m| Some(refusal(m))).await;
-    let good = FakeUpstream::with([192, 0, 2, 7]).await;
+    let good = FakeUpstream::with_fixed_address([192, 0, 2, 7]).await;
     let server = TestServer::start(vec![refuses.address, good.address]).await;
-    assert_eq!(server.lookup("a.test.").await, ["a.test. 192.0.2.7"]);
+    assert_eq!(
+        server.lookup_a_records("a.test.").await,
+        ["a.test. 192.0.2.7"]
+    );
     server.stop().await;
 
     let server = TestServer::start(vec![refuses.address]).await;
     for _ in 0..3 {
         let m = server.query("b.test.", RecordType::A).await;
-        assert_eq!(code(&m), ResponseCode::Refused);
+        assert_eq!(response_code(&m), ResponseCode::Refused);
     }
     assert_eq!(refuses.queries(), ["a.test.", "b.test."]);
     server.stop().await;
@@ -176,7 +187,7 @@ async fn a_refusal_is_forwarded_and_cached_if_no_resolver_answers() {
     let server = TestServer::start(Vec::new()).await;
     let m = server.query("a.test.", RecordType::A).await;
     assert_eq!(
-        code(&m),
+        response_code(&m),
         ResponseCode::ServFail,
         "no resolver is configured"
     );
@@ -185,37 +196,45 @@ async fn a_refusal_is_forwarded_and_cached_if_no_resolver_answers() {
 
 #[tokio::test]
 async fn a_resolver_that_forwards_to_this_server_is_not_used() {
-    let (own_address, to) = tokio::sync::oneshot::channel();
-    let (questions, mut queries) = tokio::sync::mpsc::unbounded_channel::<(Vec<u8>, SocketAddr)>();
+    let (address_sender, address_receiver) = tokio::sync::oneshot::channel();
+    let (query_sender, mut queries) =
+        tokio::sync::mpsc::unbounded_channel::<(Vec<u8>, SocketAddr)>();
     let socket = Arc::new(UdpSocket::bind("127.0.0.1:0").await.expect("a socket"));
-    let (back, listener) = (socket.clone(), socket.clone());
+    let (reply_socket, listener) = (socket.clone(), socket.clone());
     // The resolver forwards every query to the server, and returns its answer.
     let receive = tokio::spawn(async move {
         let mut buffer = [0; 512];
         loop {
             let (n, peer) = listener.recv_from(&mut buffer).await.expect("received");
-            questions.send((buffer[..n].to_vec(), peer)).expect("open");
+            query_sender
+                .send((buffer[..n].to_vec(), peer))
+                .expect("open");
         }
     });
     let forward = tokio::spawn(async move {
-        let server: SocketAddr = to.await.expect("it runs");
+        let server: SocketAddr = address_receiver.await.expect("it runs");
         while let Some((bytes, peer)) = queries.recv().await {
-            let back = back.clone();
+            let reply_socket = reply_socket.clone();
             tokio::spawn(async move {
-                let answer = send(server, &bytes).await.to_vec().expect("encodes");
-                back.send_to(&answer, peer).await.expect("sent");
+                let answer = exchange_bytes(server, &bytes)
+                    .await
+                    .to_vec()
+                    .expect("encodes");
+                reply_socket.send_to(&answer, peer).await.expect("sent");
             });
         }
     });
-    let good = FakeUpstream::with([192, 0, 2, 7]).await;
+    let good = FakeUpstream::with_fixed_address([192, 0, 2, 7]).await;
     let looping = socket.local_addr().expect("bound");
     let server = TestServer::start(vec![looping, good.address]).await;
-    own_address.send(server.address()).expect("it waits");
+    address_sender.send(server.address()).expect("it waits");
     let count = std::cell::Cell::new(0);
     eventually("the looping resolver is not used any more", || async {
         count.set(count.get() + 1);
         let started = std::time::Instant::now();
-        let found = server.lookup(&format!("a{}.test.", count.get())).await;
+        let found = server
+            .lookup_a_records(&format!("a{}.test.", count.get()))
+            .await;
         !found.is_empty() && started.elapsed() < Duration::from_millis(500)
     })
     .await;
@@ -233,7 +252,7 @@ async fn truncated_answers_are_fetched_over_tcp_and_old_resolvers_queried_withou
         let mut request = vec![0; stream.read_u16().await.expect("a length").into()];
         stream.read_exact(&mut request).await.expect("a request");
         let request = Message::from_vec(&request).expect("a request");
-        let answer = address_for(&request, [192, 0, 2, 8])
+        let answer = address_response(&request, [192, 0, 2, 8])
             .to_vec()
             .expect("encodes");
         stream
@@ -253,16 +272,19 @@ async fn truncated_answers_are_fetched_over_tcp_and_old_resolvers_queried_withou
                 let id = message.metadata.id;
                 Message::error_msg(id, hickory_proto::op::OpCode::Query, ResponseCode::FormErr)
             } else {
-                let mut cut = message::reply(&message, ResponseCode::NoError);
-                cut.metadata.truncation = !is_check;
-                cut
+                let mut truncated = message::empty_response(&message, ResponseCode::NoError);
+                truncated.metadata.truncation = !is_check;
+                truncated
             };
             let bytes = answer.to_vec().expect("encodes");
             udp.send_to(&bytes, peer).await.expect("sent");
         }
     });
     let server = TestServer::start(vec![address]).await;
-    assert_eq!(server.lookup("a.test.").await, ["a.test. 192.0.2.8"]);
+    assert_eq!(
+        server.lookup_a_records("a.test.").await,
+        ["a.test. 192.0.2.8"]
+    );
     over_tcp.await.expect("the resolver was queried");
     over_udp.abort();
     server.stop().await;
@@ -271,7 +293,7 @@ async fn truncated_answers_are_fetched_over_tcp_and_old_resolvers_queried_withou
 #[tokio::test]
 async fn unknown_record_types_are_forwarded() {
     let peer = FakeUpstream::start(|m| {
-        let mut answer = message::reply(m, ResponseCode::NoError);
+        let mut answer = message::empty_response(m, ResponseCode::NoError);
         let data = RData::Unknown {
             code: RecordType::Unknown(65280),
             rdata: hickory_proto::rr::rdata::NULL::with(vec![1, 2, 3]),
@@ -285,7 +307,7 @@ async fn unknown_record_types_are_forwarded() {
     let mut query = request("a.test.", RecordType::Unknown(65280));
     query.set_edns(Edns::new());
     for _ in 0..2 {
-        let m = over_udp(server.address(), &query).await;
+        let m = query_over_udp(server.address(), &query).await;
         assert_eq!(m.answers.len(), 1, "{m:?}");
     }
     assert_eq!(peer.queries().len(), 1);

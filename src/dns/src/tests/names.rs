@@ -5,7 +5,7 @@ use super::*;
 
 /// The name exists, without records of this type: the answer is empty and has an SOA record.
 fn assert_no_data(name: &str, kind: RecordType) {
-    let answer = ask(&objects().cluster(), name, kind);
+    let answer = zone_answer(&sample_objects().to_cache(), name, kind);
     assert_eq!(
         (answer.code, answer.answers.len()),
         (ResponseCode::NoError, 0),
@@ -15,7 +15,7 @@ fn assert_no_data(name: &str, kind: RecordType) {
 }
 
 fn assert_not_found(name: &str, kind: RecordType) {
-    let answer = ask(&objects().cluster(), name, kind);
+    let answer = zone_answer(&sample_objects().to_cache(), name, kind);
     assert_eq!(
         (answer.code, answer.answers.len()),
         (ResponseCode::NXDomain, 0),
@@ -26,9 +26,9 @@ fn assert_not_found(name: &str, kind: RecordType) {
 }
 
 #[test]
-fn other_types_are_empty_and_case_is_ignored() {
-    let cluster = objects().cluster();
-    let answer = ask(&cluster, "NGINX.Default.SVC.Cluster.Local.", RecordType::A);
+fn other_record_types_have_no_data_and_case_is_ignored() {
+    let cluster = sample_objects().to_cache();
+    let answer = zone_answer(&cluster, "NGINX.Default.SVC.Cluster.Local.", RecordType::A);
     assert_eq!(answer.answers[0].ttl, 30);
     assert_eq!(
         answer.answers[0].name.to_string(),
@@ -67,37 +67,46 @@ fn names_from_search_paths_do_not_exist_and_parents_do() {
 }
 
 #[test]
-fn the_domain_has_a_server_with_addresses() {
-    let cluster = objects().cluster();
+fn the_cluster_domain_has_soa_and_ns_records() {
+    let cluster = sample_objects().to_cache();
     assert_eq!(
-        ask(&cluster, "cluster.local.", RecordType::SOA)
+        zone_answer(&cluster, "cluster.local.", RecordType::SOA)
             .answers
             .len(),
         1
     );
-    let ns = ask(&cluster, "cluster.local.", RecordType::NS);
-    assert_eq!(data(&ns.answers), ["cluster.local. ns.dns.cluster.local."]);
-    assert_eq!(data(&ns.additionals), ["ns.dns.cluster.local. 10.96.0.10"]);
+    let ns = zone_answer(&cluster, "cluster.local.", RecordType::NS);
+    assert_eq!(
+        record_texts(&ns.answers),
+        ["cluster.local. ns.dns.cluster.local."]
+    );
+    assert_eq!(
+        record_texts(&ns.additionals),
+        ["ns.dns.cluster.local. 10.96.0.10"]
+    );
 }
 
 #[test]
-fn a_service_name_has_all_ports_and_the_addresses_beside_them() {
-    let cluster = objects().cluster();
-    let answer = ask(
+fn a_service_name_has_srv_records_of_all_ports_with_additional_addresses() {
+    let cluster = sample_objects().to_cache();
+    let answer = zone_answer(
         &cluster,
         "nginx.default.svc.cluster.local.",
         RecordType::SRV,
     );
-    let own = "nginx.default.svc.cluster.local.";
+    let fqdn = "nginx.default.svc.cluster.local.";
     assert_eq!(
-        data(&answer.answers),
+        record_texts(&answer.answers),
         [
-            format!("{own} 0 50 80 {own}"),
-            format!("{own} 0 50 443 {own}")
+            format!("{fqdn} 0 50 80 {fqdn}"),
+            format!("{fqdn} 0 50 443 {fqdn}")
         ]
     );
-    assert_eq!(data(&answer.additionals), [format!("{own} 10.96.5.5")]);
-    let answer = ask(
+    assert_eq!(
+        record_texts(&answer.additionals),
+        [format!("{fqdn} 10.96.5.5")]
+    );
+    let answer = zone_answer(
         &cluster,
         "_sql._tcp.db.default.svc.cluster.local.",
         RecordType::SRV,
@@ -108,10 +117,10 @@ fn a_service_name_has_all_ports_and_the_addresses_beside_them() {
 
 #[test]
 fn publish_not_ready_addresses_includes_all_endpoints() {
-    let mut objects = objects();
+    let mut objects = sample_objects();
     objects.services[1]["spec"]["publishNotReadyAddresses"] = true.into();
-    let answer = ask(
-        &objects.cluster(),
+    let answer = zone_answer(
+        &objects.to_cache(),
         "db.default.svc.cluster.local.",
         RecordType::A,
     );
@@ -120,18 +129,18 @@ fn publish_not_ready_addresses_includes_all_endpoints() {
 
 #[test]
 fn endpoints_of_every_service_have_names_and_follow_their_slice() {
-    let mut objects = objects();
+    let mut objects = sample_objects();
     let endpoints = json!([{"addresses": ["10.244.0.9"], "hostname": "web-0"}]);
     objects.slices.push(slice("nginx", &json!([]), &endpoints));
-    let cluster = objects.cluster();
-    let own = "web-0.nginx.default.svc.cluster.local.";
+    let cluster = objects.to_cache();
+    let fqdn = "web-0.nginx.default.svc.cluster.local.";
     assert_eq!(
-        data(&ask(&cluster, own, RecordType::A).answers),
-        [format!("{own} 10.244.0.9")]
+        record_texts(&zone_answer(&cluster, fqdn, RecordType::A).answers),
+        [format!("{fqdn} 10.244.0.9")]
     );
     cluster.slices.remove("default", "nginx-1");
     assert_eq!(
-        ask(&cluster, own, RecordType::A).code,
+        zone_answer(&cluster, fqdn, RecordType::A).code,
         ResponseCode::NXDomain
     );
 }
@@ -141,16 +150,16 @@ fn addresses_are_rotated_and_limited() {
     let endpoints: Vec<Value> = (0..200)
         .map(|i| json!({"addresses": [format!("10.244.1.{i}")]}))
         .collect();
-    let mut objects = objects();
+    let mut objects = sample_objects();
     objects
         .slices
         .push(slice("empty", &json!([]), &endpoints.into()));
-    let cluster = objects.cluster();
+    let cluster = objects.to_cache();
     let service = name("empty.default.svc.cluster.local.");
     let first = |rotation: usize| {
         let query = RecordQuery {
             name: &service,
-            kind: RecordType::A,
+            record_type: RecordType::A,
             rotation,
             records_max: 30,
         };
@@ -170,7 +179,7 @@ fn addresses_are_rotated_and_limited() {
 fn aliases_are_followed_within_the_cluster_only() {
     let alias =
         |name: &str, to: &str| service(name, &json!({"type": "ExternalName", "externalName": to}));
-    let mut objects = objects();
+    let mut objects = sample_objects();
     objects.services.extend([
         alias("one", "two.default.svc.cluster.local"),
         alias("two", "nginx.default.svc.cluster.local."),
@@ -179,9 +188,9 @@ fn aliases_are_followed_within_the_cluster_only() {
         alias("circle", "circle.default.svc.cluster.local"),
         alias("number", "192.0.2.1"),
     ]);
-    let cluster = objects.cluster();
+    let cluster = objects.to_cache();
     let ask = |label: &str, kind| {
-        ask(
+        zone_answer(
             &cluster,
             &format!("{label}.default.svc.cluster.local."),
             kind,
@@ -214,12 +223,12 @@ fn aliases_are_followed_within_the_cluster_only() {
 }
 
 #[test]
-fn pods_have_names_by_address_and_own_ranges_are_authoritative() {
+fn pods_have_names_by_address_and_reverse_names_of_cluster_cidrs_are_authoritative() {
     let ns = "default.pod.cluster.local.";
-    let cluster = objects().cluster();
-    let answer = ask(&cluster, &format!("2001-db8--5.{ns}"), RecordType::AAAA);
+    let cluster = sample_objects().to_cache();
+    let answer = zone_answer(&cluster, &format!("2001-db8--5.{ns}"), RecordType::AAAA);
     assert_eq!(
-        data(&answer.answers),
+        record_texts(&answer.answers),
         [format!("2001-db8--5.{ns} 2001:db8::5")]
     );
     assert_not_found("10-244-0-9.nowhere.pod.cluster.local.", RecordType::A);

@@ -3,10 +3,10 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::message::{self, Parsed};
+use crate::message::{self, ParsedPacket};
 
 /// Generates names from labels that have a meaning in the cluster's zone.
-fn a_name() -> impl Strategy<Value = String> {
+fn name_strategy() -> impl Strategy<Value = String> {
     let pieces = [
         "cluster.local",
         "svc",
@@ -34,14 +34,14 @@ fn a_name() -> impl Strategy<Value = String> {
 proptest! {
     #[test]
     fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-        if let Parsed::Refused(m) = message::parse(&bytes) {
+        if let ParsedPacket::ErrorResponse(m) = message::parse(&bytes) {
             prop_assert!(message::encode(&m, 512).is_ok());
         }
     }
 
     #[test]
     fn no_broken_request_makes_it_panic(
-        text in a_name(), at in 0usize..80, byte in any::<u8>(), kind in any::<u16>(), edns in any::<bool>(),
+        text in name_strategy(), at in 0usize..80, byte in any::<u8>(), kind in any::<u16>(), edns in any::<bool>(),
     ) {
         let Ok(name) = Name::from_ascii(&text) else { return Ok(()) };
         let mut message = Message::query();
@@ -52,8 +52,8 @@ proptest! {
         let mut bytes = message.to_vec().expect("encodes");
         let len = bytes.len();
         bytes[at % len] = byte;
-        if let Parsed::Request(parsed) = message::parse(&bytes)
-            && let LookupResult::Authoritative(answer) = lookup(&objects().cluster(), parsed.query().name(), parsed.query().query_type())
+        if let ParsedPacket::Request(parsed) = message::parse(&bytes)
+            && let LookupResult::Authoritative(answer) = lookup(&sample_objects().to_cache(), parsed.query().name(), parsed.query().query_type())
         {
             let limit = message::udp_limit_bytes(&parsed.message);
             let answer = message::encode(&message::authoritative_answer(&parsed, answer), limit).expect("encodes");
@@ -69,7 +69,7 @@ proptest! {
         if edns {
             query.set_edns(hickory_proto::op::Edns::new());
         }
-        let mut m = message::reply(&query, ResponseCode::NoError);
+        let mut m = message::empty_response(&query, ResponseCode::NoError);
         let address = |i| hickory_proto::rr::RData::from(IpAddr::from([192, 0, 2, i]));
         m.answers = (0..records).map(|i| Record::from_rdata(name("many.example."), 5, address(i))).collect();
         let bytes = message::encode(&m, limit).expect("encodes");
@@ -83,10 +83,10 @@ proptest! {
     }
 
     #[test]
-    fn authoritative_answers_have_records_or_an_soa(text in a_name()) {
+    fn authoritative_answers_have_records_or_an_soa(text in name_strategy()) {
         let Ok(name) = Name::from_ascii(&text) else { return Ok(()) };
         for kind in [RecordType::A, RecordType::SRV, RecordType::PTR, RecordType::ANY] {
-            if let LookupResult::Authoritative(a) = lookup(&objects().cluster(), &name, kind) {
+            if let LookupResult::Authoritative(a) = lookup(&sample_objects().to_cache(), &name, kind) {
                 prop_assert!(!a.answers.is_empty() || !a.authorities.is_empty(), "{name} {kind}: {a:?}");
                 prop_assert!(a.answers.is_empty() || a.code == ResponseCode::NoError);
             }

@@ -4,7 +4,7 @@
 use super::forwarding::FakeUpstream;
 use super::*;
 
-fn set(api: &FakeApi, data: &Value) {
+fn put_config_map(api: &FakeApi, data: &Value) {
     let metadata = json!({"name": "kube-dns", "namespace": "kube-system"});
     api.put(
         known::configmaps(),
@@ -14,22 +14,22 @@ fn set(api: &FakeApi, data: &Value) {
 
 #[tokio::test]
 async fn changed_settings_are_applied_and_invalid_ones_reported() {
-    let (machine, corp, other) = (
-        FakeUpstream::with([192, 0, 2, 1]).await,
-        FakeUpstream::with([192, 0, 2, 2]).await,
-        FakeUpstream::with([192, 0, 2, 3]).await,
+    let (host_resolver, corp, other) = (
+        FakeUpstream::with_fixed_address([192, 0, 2, 1]).await,
+        FakeUpstream::with_fixed_address([192, 0, 2, 2]).await,
+        FakeUpstream::with_fixed_address([192, 0, 2, 3]).await,
     );
-    let server = TestServer::start(vec![machine.address]).await;
+    let server = TestServer::start(vec![host_resolver.address]).await;
     let resolves_to = async |name: &str, ip: &str| {
         eventually(&format!("{name} resolves to {ip}"), || async {
-            server.lookup(name).await == [format!("{name} {ip}")]
+            server.lookup_a_records(name).await == [format!("{name} {ip}")]
         })
         .await;
     };
     resolves_to("db.corp.example.", "192.0.2.1").await;
 
     let stub = format!(r#"{{"corp.example": ["{}"]}}"#, corp.address);
-    set(
+    put_config_map(
         &server.api,
         &json!({"stubDomains": stub, "hosts": "192.0.2.9 fixed.example\n"}),
     );
@@ -40,11 +40,11 @@ async fn changed_settings_are_applied_and_invalid_ones_reported() {
         .query("9.2.0.192.in-addr.arpa.", RecordType::PTR)
         .await;
     assert_eq!(
-        data(&reverse.answers),
+        record_texts(&reverse.answers),
         ["9.2.0.192.in-addr.arpa. fixed.example."]
     );
 
-    set(
+    put_config_map(
         &server.api,
         &json!({"stubDomains": "{\"corp.example\": \"invalid\"}"}),
     );
@@ -66,7 +66,7 @@ async fn changed_settings_are_applied_and_invalid_ones_reported() {
     resolves_to("db.corp.example.", "192.0.2.2").await;
 
     let upstreams = format!(r#"["{}"]"#, other.address);
-    set(&server.api, &json!({"upstreamNameservers": upstreams}));
+    put_config_map(&server.api, &json!({"upstreamNameservers": upstreams}));
     resolves_to("db.corp.example.", "192.0.2.3").await;
     server
         .api

@@ -3,7 +3,7 @@
 use super::*;
 
 /// The cluster of sections 2.2, 2.3 and 2.5: a dual-stack service and an external name.
-fn with_cluster_ips() -> ClusterCache {
+fn cache_with_cluster_ips() -> ClusterCache {
     let ports = json!([{"name": "https", "protocol": "TCP", "port": 443}, {"port": 8443}]);
     let ips = json!(["10.3.0.1", "2001:db8::1"]);
     TestObjects {
@@ -19,11 +19,11 @@ fn with_cluster_ips() -> ClusterCache {
         ],
         slices: Vec::new(),
     }
-    .cluster()
+    .to_cache()
 }
 
 /// The cluster of section 2.4: endpoints of both families, with and without a hostname.
-fn headless() -> ClusterCache {
+fn cache_with_headless_services() -> ClusterCache {
     let ports = json!([{"name": "https", "protocol": "TCP", "port": 443}]);
     let mut ipv6_slice = slice(
         "headless",
@@ -43,16 +43,16 @@ fn headless() -> ClusterCache {
         ],
         slices: vec![slice("headless", &ports, &ipv4_endpoints), ipv6_slice],
     }
-    .cluster()
+    .to_cache()
 }
 
 /// Returns the record data for a question in the specification's notation. The specification does not prescribe SRV priority and weight.
 fn answers(cluster: &ClusterCache, question: &str) -> Vec<String> {
     let (queried, kind) = question.split_once(" IN ").expect("a question");
-    let answer = ask(cluster, queried, kind.parse().expect("a type"));
-    let none = answer.answers.is_empty();
+    let answer = zone_answer(cluster, queried, kind.parse().expect("a type"));
+    let is_empty = answer.answers.is_empty();
     assert_eq!(
-        none,
+        is_empty,
         !answer.authorities.is_empty(),
         "{question}: {answer:?}"
     );
@@ -69,7 +69,7 @@ fn answers(cluster: &ClusterCache, question: &str) -> Vec<String> {
     all
 }
 
-fn hold(cluster: &ClusterCache, table: &[(&str, &[&str])]) {
+fn assert_answers(cluster: &ClusterCache, table: &[(&str, &[&str])]) {
     for (question, expected) in table {
         assert_eq!(answers(cluster, question), *expected, "{question}");
     }
@@ -80,8 +80,8 @@ fn schema_version_and_cluster_ips() {
     let reverse =
         "1.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.8.b.d.0.1.0.0.2.ip6.arpa. IN PTR";
     let service = "kubernetes.default.svc.cluster.local.";
-    hold(
-        &with_cluster_ips(),
+    assert_answers(
+        &cache_with_cluster_ips(),
         &[
             // 2.2
             ("dns-version.cluster.local. IN TXT", &["1.1.0"]),
@@ -111,8 +111,8 @@ fn schema_version_and_cluster_ips() {
 #[test]
 fn headless_services() {
     let pet = "my-pet.headless.default.svc.cluster.local.";
-    hold(
-        &headless(),
+    assert_answers(
+        &cache_with_headless_services(),
         &[
             // 2.4.1
             (
@@ -155,13 +155,13 @@ fn headless_services() {
 
 #[test]
 fn a_headless_service_without_ready_endpoints_does_not_exist() {
-    let cluster = headless();
+    let cluster = cache_with_headless_services();
     for name in [
         "none-ready.default.svc.cluster.local.",
         "late.headless.default.svc.cluster.local.",
     ] {
         assert_eq!(
-            ask(&cluster, name, RecordType::A).code,
+            zone_answer(&cluster, name, RecordType::A).code,
             ResponseCode::NXDomain,
             "{name}"
         );
@@ -169,12 +169,12 @@ fn a_headless_service_without_ready_endpoints_does_not_exist() {
 }
 
 #[test]
-fn unnamed_ports_have_no_name() {
-    let cluster = with_cluster_ips();
+fn unnamed_ports_have_no_srv_name() {
+    let cluster = cache_with_cluster_ips();
     for name in ["_._tcp", "_8443._tcp", "_https._udp"] {
         let name = format!("{name}.kubernetes.default.svc.cluster.local.");
         assert_eq!(
-            ask(&cluster, &name, RecordType::SRV).code,
+            zone_answer(&cluster, &name, RecordType::SRV).code,
             ResponseCode::NXDomain,
             "{name}"
         );

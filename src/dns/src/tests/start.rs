@@ -15,7 +15,7 @@ struct GatedApi {
 }
 
 impl GatedApi {
-    async fn pass(&self) {
+    async fn wait_until_open(&self) {
         let opened = self.gate.clone().wait_for(|open| *open).await.is_ok();
         if !opened {
             // The gate was dropped and will never open.
@@ -27,7 +27,7 @@ impl GatedApi {
 #[async_trait]
 impl Api for GatedApi {
     async fn call(&self, request: Request) -> Result<bytes::Bytes, CallError> {
-        self.pass().await;
+        self.wait_until_open().await;
         self.api.call(request).await
     }
 
@@ -36,7 +36,7 @@ impl Api for GatedApi {
         resource: &'static Resource,
         params: ListParams,
     ) -> Result<ListPage, CallError> {
-        self.pass().await;
+        self.wait_until_open().await;
         self.api.list(resource, params).await
     }
 
@@ -45,14 +45,14 @@ impl Api for GatedApi {
         resource: &'static Resource,
         params: WatchParams,
     ) -> Result<WatchStream, CallError> {
-        self.pass().await;
+        self.wait_until_open().await;
         self.api.watch(resource, params).await
     }
 }
 
-async fn start(config: DnsConfig) -> (watch::Sender<bool>, Dns, Tasks) {
+async fn start_with_gated_api(config: DnsConfig) -> (watch::Sender<bool>, Dns, Tasks) {
     let (opener, gate) = watch::channel(false);
-    let api = objects().api();
+    let api = sample_objects().to_fake_api();
     let api: Arc<dyn Api> = Arc::new(GatedApi { api, gate });
     let tasks = Tasks::default();
     let dns = Dns::start(config, &api, &tasks, &Metrics::default())
@@ -65,13 +65,13 @@ const NGINX: &str = "nginx.default.svc.cluster.local.";
 
 #[tokio::test]
 async fn a_request_waits_until_the_caches_are_synced() {
-    let (opener, dns, tasks) = start(config()).await;
+    let (opener, dns, tasks) = start_with_gated_api(config()).await;
     let server = dns.addresses()[0];
     let pending =
-        tokio::spawn(async move { over_udp(server, &request(NGINX, RecordType::A)).await });
-    let other = over_udp(server, &request("a.test.", RecordType::A)).await;
+        tokio::spawn(async move { query_over_udp(server, &request(NGINX, RecordType::A)).await });
+    let other = query_over_udp(server, &request("a.test.", RecordType::A)).await;
     assert_eq!(
-        code(&other),
+        response_code(&other),
         ResponseCode::ServFail,
         "other names do not wait for the caches"
     );
@@ -87,30 +87,33 @@ async fn without_masters_the_saved_state_is_used() {
     let mut config = config();
     config.state_file = Some(dir.path().join("dns/cluster.json"));
 
-    let (_never, dns, tasks) = start(config.clone()).await;
-    let message = over_udp(dns.addresses()[0], &request(NGINX, RecordType::A)).await;
+    let (_never, dns, tasks) = start_with_gated_api(config.clone()).await;
+    let message = query_over_udp(dns.addresses()[0], &request(NGINX, RecordType::A)).await;
     assert_eq!(
-        code(&message),
+        response_code(&message),
         ResponseCode::ServFail,
         "SERVFAIL, not NXDOMAIN, without a saved state"
     );
     tasks.stop().await;
 
-    let server = TestServer::start_with(config.clone(), objects().api()).await;
-    assert_eq!(server.lookup(NGINX).await.len(), 1);
+    let server = TestServer::start_with(config.clone(), sample_objects().to_fake_api()).await;
+    assert_eq!(server.lookup_a_records(NGINX).await.len(), 1);
     server.stop().await;
 
-    let (opener, dns, tasks) = start(config).await;
-    let message = over_udp(dns.addresses()[0], &request(NGINX, RecordType::A)).await;
-    assert_eq!(data(&message.answers), [format!("{NGINX} 10.96.5.5")]);
-    let message = over_udp(
+    let (opener, dns, tasks) = start_with_gated_api(config).await;
+    let message = query_over_udp(dns.addresses()[0], &request(NGINX, RecordType::A)).await;
+    assert_eq!(
+        record_texts(&message.answers),
+        [format!("{NGINX} 10.96.5.5")]
+    );
+    let message = query_over_udp(
         dns.addresses()[0],
         &request("none.cluster.local.", RecordType::A),
     )
     .await;
-    assert_eq!(code(&message), ResponseCode::NXDomain);
+    assert_eq!(response_code(&message), ResponseCode::NXDomain);
     opener.send_replace(true);
-    dns.synced().await;
+    dns.wait_for_sync().await;
     tasks.stop().await;
 }
 
@@ -122,8 +125,8 @@ async fn an_unreadable_saved_state_is_ignored() {
         std::fs::write(&path, text).expect("writable");
         let mut config = config();
         config.state_file = Some(path.clone());
-        let server = TestServer::start_with(config, objects().api()).await;
-        assert_eq!(server.lookup(NGINX).await.len(), 1);
+        let server = TestServer::start_with(config, sample_objects().to_fake_api()).await;
+        assert_eq!(server.lookup_a_records(NGINX).await.len(), 1);
         server.stop().await;
     }
 }
@@ -133,7 +136,7 @@ async fn an_invalid_domain_is_refused() {
     let mut config = config();
     for domain in ["not a domain..", "", "."] {
         config.domain = domain.into();
-        let (api, tasks) = (objects().api().api(), Tasks::default());
+        let (api, tasks) = (sample_objects().to_fake_api().api(), Tasks::default());
         let error = Dns::start(config.clone(), &api, &tasks, &Metrics::default()).await;
         assert!(
             matches!(error, Err(DnsError::Domain(_))),

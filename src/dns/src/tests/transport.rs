@@ -26,18 +26,18 @@ async fn read(stream: &mut TcpStream) -> Message {
 }
 
 /// A server whose service `empty` has this many endpoints.
-async fn with_endpoints(count: usize) -> TestServer {
-    let each =
+async fn start_server_with_endpoints(count: usize) -> TestServer {
+    let endpoints =
         (0..count).map(|i| json!({"addresses": [format!("10.244.{}.{}", i / 250, i % 250)]}));
-    let mut objects = objects();
-    let slice = slice("empty", &json!([]), &each.collect::<Vec<_>>().into());
+    let mut objects = sample_objects();
+    let slice = slice("empty", &json!([]), &endpoints.collect::<Vec<_>>().into());
     objects.slices.push(slice);
-    TestServer::start_with(config(), objects.api()).await
+    TestServer::start_with(config(), objects.to_fake_api()).await
 }
 
 #[tokio::test]
 async fn answers_are_truncated_over_udp_and_complete_over_tcp() {
-    let server = with_endpoints(200).await;
+    let server = start_server_with_endpoints(200).await;
     let m = server
         .query("nginx.default.svc.cluster.local.", RecordType::A)
         .await;
@@ -46,7 +46,7 @@ async fn answers_are_truncated_over_udp_and_complete_over_tcp() {
     assert_eq!(m.answers.len(), 1);
 
     let big = request("empty.default.svc.cluster.local.", RecordType::A);
-    let m = over_udp(server.address(), &big).await;
+    let m = query_over_udp(server.address(), &big).await;
     assert!(m.metadata.truncation);
     assert!(
         (20..30).contains(&m.answers.len()),
@@ -57,7 +57,7 @@ async fn answers_are_truncated_over_udp_and_complete_over_tcp() {
     let mut edns = Edns::new();
     edns.set_max_payload(4096);
     with_edns.set_edns(edns);
-    let m = over_udp(server.address(), &with_edns).await;
+    let m = query_over_udp(server.address(), &with_edns).await;
     assert!(m.metadata.truncation && m.edns.is_some());
     assert!(
         (70..77).contains(&m.answers.len()),
@@ -84,7 +84,7 @@ async fn answers_are_truncated_over_udp_and_complete_over_tcp() {
 
 #[tokio::test]
 async fn an_answer_too_large_for_tcp_is_truncated() {
-    let server = with_endpoints(5000).await;
+    let server = start_server_with_endpoints(5000).await;
     let mut stream = TcpStream::connect(server.address())
         .await
         .expect("it listens");
@@ -106,34 +106,34 @@ async fn an_answer_too_large_for_tcp_is_truncated() {
 async fn invalid_requests_are_refused_and_responses_ignored() {
     let server = TestServer::start(Vec::new()).await;
     let good = request("a.cluster.local.", RecordType::A);
-    let cut = &good.to_vec().expect("encodes")[..14];
+    let truncated = &good.to_vec().expect("encodes")[..14];
     assert_eq!(
-        code(&send(server.address(), cut).await),
+        response_code(&exchange_bytes(server.address(), truncated).await),
         ResponseCode::FormErr
     );
 
-    let mut two = good.clone();
-    two.add_query(two.queries[0].clone());
-    let mut update = good.clone();
-    update.metadata.op_code = OpCode::Notify;
+    let mut two_questions = good.clone();
+    two_questions.add_query(two_questions.queries[0].clone());
+    let mut notify = good.clone();
+    notify.metadata.op_code = OpCode::Notify;
     let mut chaos = good.clone();
     chaos.queries[0].set_query_class(DNSClass::CH);
-    let mut newer = good.clone();
+    let mut edns_version_1 = good.clone();
     let mut edns = Edns::new();
     edns.set_version(1);
-    newer.set_edns(edns);
+    edns_version_1.set_edns(edns);
     for (m, expected) in [
-        (two, ResponseCode::FormErr),
-        (update, ResponseCode::NotImp),
+        (two_questions, ResponseCode::FormErr),
+        (notify, ResponseCode::NotImp),
         (chaos, ResponseCode::Refused),
         (
             request("cluster.local.", RecordType::AXFR),
             ResponseCode::Refused,
         ),
-        (newer, ResponseCode::BADVERS),
+        (edns_version_1, ResponseCode::BADVERS),
     ] {
         // The codes are compared by number, because BADVERS shares its number with another code.
-        let answered = code(&over_udp(server.address(), &m).await);
+        let answered = response_code(&query_over_udp(server.address(), &m).await);
         assert_eq!(u16::from(answered), u16::from(expected), "{m:?}");
     }
 

@@ -28,7 +28,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_micros(500);
 
 /// The kinds of objects that define routes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Kind {
+pub(crate) enum RouteObjectKind {
     Ingress,
     HttpRoute,
 }
@@ -44,13 +44,13 @@ fn put(api: &FakeApi, resource: &'static Resource, name: &str, mut object: Value
 }
 
 /// Writes the route of the host `hNUMBER`. It always has the path `/always`, and the path `/VERSION`.
-fn put_route(api: &FakeApi, kind: Kind, number: usize, version: usize) {
+fn put_route(api: &FakeApi, kind: RouteObjectKind, number: usize, version: usize) {
     let (name, paths) = (
         format!("h{number}"),
         ["/always".to_owned(), format!("/{version}")],
     );
     match kind {
-        Kind::Ingress => {
+        RouteObjectKind::Ingress => {
             let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
             let paths =
                 paths.map(|path| json!({"path": path, "pathType": "Prefix", "backend": backend}));
@@ -62,7 +62,7 @@ fn put_route(api: &FakeApi, kind: Kind, number: usize, version: usize) {
                 json!({"spec": spec}),
             );
         }
-        Kind::HttpRoute => {
+        RouteObjectKind::HttpRoute => {
             let matches = paths.map(|path| json!({"path": {"type": "PathPrefix", "value": path}}));
             let rule = json!({"matches": matches, "backendRefs": [{"name": "web", "port": 80}]});
             let spec =
@@ -78,7 +78,7 @@ fn put_route(api: &FakeApi, kind: Kind, number: usize, version: usize) {
 }
 
 /// An API with all routes of this kind for `port`, and their Service.
-fn cluster(kind: Kind, port: u16, backend: SocketAddr) -> FakeApi {
+fn api_with_routes(kind: RouteObjectKind, port: u16, backend: SocketAddr) -> FakeApi {
     let api = FakeApi::default();
     api.put(known::nodes(), json!({"metadata": {"name": "n1"}}));
     let class = |spec| json!({"metadata": {"name": "kontiki"}, "spec": spec});
@@ -90,7 +90,7 @@ fn cluster(kind: Kind, port: u16, backend: SocketAddr) -> FakeApi {
         gateway_classes(),
         class(json!({"controllerName": GATEWAY_CONTROLLER_NAME})),
     );
-    if let Kind::HttpRoute = kind {
+    if let RouteObjectKind::HttpRoute = kind {
         let listeners = json!([{"name": "http", "protocol": "HTTP", "port": port}]);
         put(
             &api,
@@ -175,17 +175,17 @@ async fn request_continuously(
 
 /// Runs the measurement with this proxy, and prints it.
 pub(crate) async fn measure(
-    kind: Kind,
+    kind: RouteObjectKind,
     proxy: &GatewayProxy,
     backend: SocketAddr,
 ) -> Result<(), Error> {
     let (port, tasks) = (reserve_tcp_port()?.port(), Tasks::default());
-    let api = cluster(kind, port, backend);
+    let api = api_with_routes(kind, port, backend);
     let options = GatewayOptions {
         node_name: "n1".into(),
         http_port: match kind {
-            Kind::Ingress => port,
-            Kind::HttpRoute => reserve_tcp_port()?.port(),
+            RouteObjectKind::Ingress => port,
+            RouteObjectKind::HttpRoute => reserve_tcp_port()?.port(),
         },
         https_port: reserve_tcp_port()?.port(),
     };

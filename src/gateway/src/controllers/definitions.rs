@@ -9,14 +9,14 @@ use serde_json::json;
 
 use super::COMPONENT;
 use crate::gateway_api::definitions::DEFINITIONS;
-use crate::gateway_api::{CLASS, GROUP, gateway_classes};
+use crate::gateway_api::{CLASS_NAME, GROUP, gateway_classes};
 
 /// Creates the missing objects, with retries until the task group stops.
 pub(super) fn start(api: &Arc<dyn Api>, tasks: &Tasks) {
     let class = json!({
         "apiVersion": format!("{GROUP}/v1"),
         "kind": "GatewayClass",
-        "metadata": {"name": CLASS},
+        "metadata": {"name": CLASS_NAME},
         "spec": {"controllerName": GATEWAY_CONTROLLER_NAME, "description": "The gateway of the cluster's nodes"},
     });
     let client = Client::new(api.clone(), COMPONENT);

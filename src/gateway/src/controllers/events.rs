@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_reconcile::{EventRecorder, ObjectRef};
 
-use crate::cluster::{CachedObjects, ingresses};
 use crate::gateway_api::gateways;
 use crate::objects::Objects;
 use crate::plan::GatewayPlan;
+use crate::plan_updater::{CachedObjects, ingresses};
 use crate::problem::Problem;
 use crate::views::ObjectName;
 

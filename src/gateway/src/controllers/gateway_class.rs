@@ -58,7 +58,7 @@ impl Reconciler<String> for ClassController {
         let current = class.status.get("conditions").and_then(Value::as_array);
         let current = current.map(Vec::as_slice).unwrap_or_default();
         let accepted = Condition::new_true("Accepted", "Accepted");
-        let accepted = accepted.write(current, meta.generation, self.clock.now());
+        let accepted = accepted.to_json(current, meta.generation, self.clock.now());
         if current.contains(&accepted) {
             return Ok(Action::AwaitChange);
         }

@@ -8,18 +8,18 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_api::{ObjectMeta, Resource};
-use kontiki_base::{Clock, chain};
+use kontiki_base::{Clock, error_chain};
 use kontiki_reconcile::{Client, Informer, PatchKind};
 use serde_json::{Value, json};
 
-use crate::cluster::CachedObjects;
-use crate::gateway_api::condition::{Condition, write_all};
+use crate::gateway_api::condition::{Condition, conditions_to_json};
 use crate::gateway_api::listeners::Listener;
 use crate::gateway_api::routes::RoutePlan;
 use crate::gateway_api::{self, GROUP, backend_tls, backend_tls_policies, gateways};
 use crate::node::NodeView;
 use crate::objects::Objects;
 use crate::plan::GatewayPlan;
+use crate::plan_updater::CachedObjects;
 use crate::views::ObjectName;
 use crate::views::gateway_api::{BackendTlsPolicyView, GatewayView, RouteKind};
 
@@ -28,13 +28,13 @@ const ADDRESSES_MAX: usize = 16;
 /// The maximum number of Gateways that the schema allows in the status of a policy.
 const ANCESTORS_MAX: usize = 16;
 
-pub(super) struct GatewayStatus {
+pub(super) struct GatewayStatusWriter {
     pub(super) client: Client,
     pub(super) nodes: Informer<NodeView>,
     pub(super) clock: Arc<dyn Clock>,
 }
 
-impl GatewayStatus {
+impl GatewayStatusWriter {
     /// Updates the status of all objects to match `plan`, the translation of the objects that the nodes serve. Failed writes are retried
     /// after the next change, and once a minute.
     pub(super) async fn write(&self, plan: &GatewayPlan, objects: &CachedObjects) {
@@ -46,14 +46,19 @@ impl GatewayStatus {
             let name = ObjectName::of(&gateway.metadata);
             if plan.gateways().listeners().gateways.contains(&name) {
                 let status = gateway_status(&gateway, plan, &nodes, now);
-                self.patch(gateways(), &gateway.metadata, &gateway.status, status)
-                    .await;
+                self.patch_status_if_changed(
+                    gateways(),
+                    &gateway.metadata,
+                    &gateway.status,
+                    status,
+                )
+                .await;
             }
         }
         for policy in objects.tls_policies("") {
             let status = policy_status(&policy, plan, objects, now);
             let resource = backend_tls_policies();
-            self.patch(resource, &policy.metadata, &policy.status, status)
+            self.patch_status_if_changed(resource, &policy.metadata, &policy.status, status)
                 .await;
         }
         let unattached = RoutePlan::default();
@@ -62,10 +67,10 @@ impl GatewayStatus {
                 let id = (kind, ObjectName::of(&route.metadata));
                 let attached = plan.gateways().routes().get(&id);
                 // If the route has no parent that this gateway serves, the entries for earlier parents are removed.
-                let parents = attached.unwrap_or(&unattached).status(&route, now);
+                let parents = attached.unwrap_or(&unattached).parent_statuses(&route, now);
                 if parents != route.status.parents {
                     let status = json!({"parents": parents});
-                    self.patch(
+                    self.patch_status_if_changed(
                         gateway_api::route_resource(kind),
                         &route.metadata,
                         &Value::Null,
@@ -77,7 +82,13 @@ impl GatewayStatus {
         }
     }
 
-    async fn patch(&self, r: &'static Resource, meta: &ObjectMeta, old: &Value, status: Value) {
+    async fn patch_status_if_changed(
+        &self,
+        r: &'static Resource,
+        meta: &ObjectMeta,
+        old: &Value,
+        status: Value,
+    ) {
         let mut fields = status.as_object().into_iter().flatten();
         if fields.all(|(key, value)| old.get(key) == Some(value)) {
             return;
@@ -92,7 +103,7 @@ impl GatewayStatus {
             tracing::debug!(
                 resource = r.plural,
                 name = meta.key(),
-                error = chain(&e),
+                error = error_chain(&e),
                 "a status is not written yet"
             );
         }
@@ -123,7 +134,7 @@ fn policy_status(
         Condition::new_true("Accepted", "Accepted"),
         Condition::new_true("ResolvedRefs", "ResolvedRefs"),
     ];
-    if let Err(failed) = backend_tls::read(policy, objects) {
+    if let Err(failed) = backend_tls::resolve_policy(policy, objects) {
         if failed.kind == "ResolvedRefs" {
             let message = failed.message.clone();
             conditions[0] = Condition::new_false("Accepted", "NoValidCACertificate", message);
@@ -133,23 +144,23 @@ fn policy_status(
     }
     let current = policy.status.get("ancestors").and_then(Value::as_array);
     let current = current.map(Vec::as_slice).unwrap_or_default();
-    let is_own = |a: &&Value| a["controllerName"] == GATEWAY_CONTROLLER_NAME;
-    let others = current.iter().filter(|a| !is_own(a)).cloned();
+    let is_this_controller = |a: &&Value| a["controllerName"] == GATEWAY_CONTROLLER_NAME;
+    let others = current.iter().filter(|a| !is_this_controller(a)).cloned();
     let own_entries = gateways.into_iter().map(|gateway| {
         let (namespace, name) = (&gateway.namespace, &gateway.name);
         let ancestor =
             json!({"group": GROUP, "kind": "Gateway", "namespace": namespace, "name": name});
-        let mut old = current.iter().filter(is_own);
+        let mut old = current.iter().filter(is_this_controller);
         let old = old.find(|a| a["ancestorRef"] == ancestor);
         let old = old.map(conditions_of).unwrap_or_default();
-        let conditions = write_all(&conditions, old, policy.metadata.generation, now);
+        let conditions = conditions_to_json(&conditions, old, policy.metadata.generation, now);
         json!({"ancestorRef": ancestor, "controllerName": GATEWAY_CONTROLLER_NAME, "conditions": conditions})
     });
     json!({"ancestors": others.chain(own_entries).take(ANCESTORS_MAX).collect::<Vec<_>>()})
 }
 
 /// The message that explains why no node serves all ports of a Gateway.
-fn unserved(ports: &BTreeSet<u16>, nodes: &[(IpAddr, Vec<u16>)]) -> String {
+fn unserved_ports_message(ports: &BTreeSet<u16>, nodes: &[(IpAddr, Vec<u16>)]) -> String {
     let is_unserved = |port: &&u16| !nodes.iter().any(|node| node.1.contains(port));
     let unserved = ports.iter().filter(is_unserved).map(u16::to_string);
     let unserved: Vec<String> = unserved.collect();
@@ -194,7 +205,7 @@ fn gateway_status(
     let programmed = match (accepted.is_true, addresses.is_empty()) {
         (false, _) => Condition::new_false("Programmed", "Invalid", "no listener is valid"),
         (true, true) => {
-            let message = unserved(&ports, nodes);
+            let message = unserved_ports_message(&ports, nodes);
             Condition::new_false("Programmed", "AddressNotAssigned", message)
         }
         (true, false) => Condition::new_true("Programmed", "Programmed"),
@@ -206,7 +217,7 @@ fn gateway_status(
     let listeners = listeners.iter().map(|listener| {
         let old = old.iter().find(|l| l["name"] == *listener.name);
         let old = old.map(conditions_of).unwrap_or_default();
-        let kinds = listener.kinds.iter();
+        let kinds = listener.route_kinds.iter();
         let kinds: Vec<Value> = kinds
             .map(|k| json!({"group": GROUP, "kind": k.name()}))
             .collect();
@@ -216,12 +227,12 @@ fn gateway_status(
             "name": listener.name,
             "supportedKinds": kinds,
             "attachedRoutes": routes.filter(|r| r.listeners.contains(&listener_key)).count(),
-            "conditions": write_all(&listener.conditions, old, generation, now),
+            "conditions": conditions_to_json(&listener.conditions, old, generation, now),
         })
     });
     json!({
         "addresses": addresses.collect::<Vec<_>>(),
-        "conditions": write_all(&[accepted, programmed], conditions_of(&gateway.status), generation, now),
+        "conditions": conditions_to_json(&[accepted, programmed], conditions_of(&gateway.status), generation, now),
         "listeners": listeners.collect::<Vec<_>>(),
     })
 }

@@ -12,18 +12,18 @@ use kontiki_reconcile::{
 use serde_json::{Value, json};
 
 use super::COMPONENT;
-use crate::cluster::ingress_classes;
-use crate::ingress::class::{CLASS, is_default};
+use crate::ingress::class::{CLASS_NAME, is_default};
+use crate::plan_updater::ingress_classes;
 use crate::views::IngressClassView;
 
 struct ClassController {
-    is_served: bool,
+    is_gateway_enabled: bool,
     classes: Informer<IngressClassView>,
     client: Client,
 }
 
 /// Starts the controller.
-pub(super) fn start(api: &Arc<dyn Api>, is_served: bool, tasks: &Tasks) {
+pub(super) fn start(api: &Arc<dyn Api>, is_gateway_enabled: bool, tasks: &Tasks) {
     let queue: WorkQueue<()> = WorkQueue::default();
     let classes = Informer::<IngressClassView>::default();
     let event_queue = queue.clone();
@@ -32,7 +32,7 @@ pub(super) fn start(api: &Arc<dyn Api>, is_served: bool, tasks: &Tasks) {
     // An empty list of classes produces no watch event, so the first reconcile is queued here.
     queue.add(());
     let controller = ClassController {
-        is_served,
+        is_gateway_enabled,
         classes,
         client: Client::new(api.clone(), COMPONENT),
     };
@@ -49,11 +49,11 @@ enum ClassWrite {
 
 /// Decides the next write. If an administrator has set the default-class annotation to `false`, it is kept. A missing annotation means that
 /// the class deferred to another default.
-fn plan(classes: &[Arc<IngressClassView>], is_served: bool) -> Option<ClassWrite> {
-    let mut others = classes.iter().filter(|c| c.metadata.name != CLASS);
-    let must_not_be_default = !is_served || others.any(|c| is_default(c));
-    let Some(own_class) = classes.iter().find(|c| c.metadata.name == CLASS) else {
-        if !is_served {
+fn plan(classes: &[Arc<IngressClassView>], is_gateway_enabled: bool) -> Option<ClassWrite> {
+    let mut others = classes.iter().filter(|c| c.metadata.name != CLASS_NAME);
+    let must_not_be_default = !is_gateway_enabled || others.any(|c| is_default(c));
+    let Some(own_class) = classes.iter().find(|c| c.metadata.name == CLASS_NAME) else {
+        if !is_gateway_enabled {
             return None;
         }
         let is_default = (!must_not_be_default).then_some("true");
@@ -61,7 +61,7 @@ fn plan(classes: &[Arc<IngressClassView>], is_served: bool) -> Option<ClassWrite
         return Some(ClassWrite::Create(json!({
             "apiVersion": "networking.k8s.io/v1",
             "kind": "IngressClass",
-            "metadata": {"name": CLASS, "annotations": annotations},
+            "metadata": {"name": CLASS_NAME, "annotations": annotations},
             "spec": {"controller": GATEWAY_CONTROLLER_NAME},
         })));
     };
@@ -72,12 +72,12 @@ fn plan(classes: &[Arc<IngressClassView>], is_served: bool) -> Option<ClassWrite
         .metadata
         .annotations
         .get(DEFAULT_INGRESS_CLASS_ANNOTATION);
-    let wanted = match (current.map(String::as_str), must_not_be_default) {
+    let desired = match (current.map(String::as_str), must_not_be_default) {
         (Some("true"), true) => None,
         (None, false) => Some("true"),
         _ => return None,
     };
-    let annotations = json!({DEFAULT_INGRESS_CLASS_ANNOTATION: wanted});
+    let annotations = json!({DEFAULT_INGRESS_CLASS_ANNOTATION: desired});
     let metadata =
         json!({"resourceVersion": own_class.metadata.resource_version, "annotations": annotations});
     Some(ClassWrite::Patch(json!({"metadata": metadata})))
@@ -92,13 +92,13 @@ impl Reconciler<()> for ClassController {
     async fn reconcile(&self, (): &()) -> Result<Action, CallError> {
         self.classes.wait_for_sync().await;
         let resource: &'static Resource = ingress_classes();
-        let written = match plan(&self.classes.list(), self.is_served) {
+        let written = match plan(&self.classes.list(), self.is_gateway_enabled) {
             None => return Ok(Action::AwaitChange),
             Some(ClassWrite::Create(class)) => self.client.create(resource, "", &class).await?,
             Some(ClassWrite::Patch(patch)) => {
                 let kind = PatchKind::Merge;
                 self.client
-                    .patch(resource, ("", CLASS), "", kind, &patch)
+                    .patch(resource, ("", CLASS_NAME), "", kind, &patch)
                     .await?
             }
         };
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn the_class_is_the_default_unless_another_one_is() {
-        let own = |default| class(CLASS, GATEWAY_CONTROLLER_NAME, default);
+        let kontiki_class = |default| class(CLASS_NAME, GATEWAY_CONTROLLER_NAME, default);
         let other = |default| class("nginx", "k8s.io/ingress-nginx", default);
         let written = |classes: &[Arc<IngressClassView>]| match plan(classes, true) {
             None => "nothing".to_owned(),
@@ -141,20 +141,26 @@ mod tests {
             (vec![], "create \"true\""),
             (vec![other(None)], "create \"true\""),
             (vec![other(Some("true"))], "create null"),
-            (vec![own(Some("true"))], "nothing"),
-            (vec![own(Some("true")), other(Some("true"))], "patch null"),
-            (vec![own(None), other(Some("true"))], "nothing"),
-            (vec![own(None), other(None)], "patch \"true\""),
-            (vec![own(Some("false"))], "nothing"),
-            (vec![class(CLASS, "example.com/other", None)], "nothing"),
+            (vec![kontiki_class(Some("true"))], "nothing"),
+            (
+                vec![kontiki_class(Some("true")), other(Some("true"))],
+                "patch null",
+            ),
+            (vec![kontiki_class(None), other(Some("true"))], "nothing"),
+            (vec![kontiki_class(None), other(None)], "patch \"true\""),
+            (vec![kontiki_class(Some("false"))], "nothing"),
+            (
+                vec![class(CLASS_NAME, "example.com/other", None)],
+                "nothing",
+            ),
         ] {
             assert_eq!(written(&classes), expected, "{classes:?}");
         }
         assert_eq!(plan(&[], false), None);
-        let given_way = plan(&[own(Some("true"))], false);
+        let when_disabled = plan(&[kontiki_class(Some("true"))], false);
         assert!(
-            matches!(given_way, Some(ClassWrite::Patch(_))),
-            "{given_way:?}"
+            matches!(when_disabled, Some(ClassWrite::Patch(_))),
+            "{when_disabled:?}"
         );
     }
 }

@@ -13,9 +13,9 @@ use kontiki_reconcile::{
 use serde_json::{Value, json};
 
 use super::COMPONENT;
-use crate::cluster::{ingress_classes, ingresses};
 use crate::ingress::class::ServedClasses;
 use crate::node::NodeView;
+use crate::plan_updater::{ingress_classes, ingresses};
 use crate::views::{IngressClassView, IngressView, ObjectName};
 
 const WORKERS: usize = 4;
@@ -74,7 +74,7 @@ pub(super) fn start(
 }
 
 /// The value of `status.loadBalancer`.
-fn load_balancer(nodes: &[Arc<NodeView>], ingress_ports: [u16; 2]) -> Value {
+fn load_balancer_status(nodes: &[Arc<NodeView>], ingress_ports: [u16; 2]) -> Value {
     let served = nodes.iter().flat_map(|n| n.gateway_addresses());
     let served = served.filter_map(|(ip, mut ports)| {
         ports.retain(|port| ingress_ports.contains(port));
@@ -112,18 +112,20 @@ impl Reconciler<ObjectName> for StatusController {
         };
         let metadata = &ingress.metadata;
         // The status of an Ingress of another class belongs to that class's controller.
-        if metadata.is_deleting() || !ServedClasses::of(&self.classes.list()).includes(&ingress) {
+        if metadata.is_deleting()
+            || !ServedClasses::from_classes(&self.classes.list()).serves(&ingress)
+        {
             return Ok(Action::AwaitChange);
         }
-        let wanted = load_balancer(&self.nodes.list(), self.ports);
+        let desired = load_balancer_status(&self.nodes.list(), self.ports);
         let current = &ingress.status.load_balancer;
-        if current.get("ingress") == wanted.get("ingress") {
+        if current.get("ingress") == desired.get("ingress") {
             return Ok(Action::AwaitChange);
         }
         // A merge patch with `null` removes the addresses.
         let patch = json!({
             "metadata": {"uid": metadata.uid, "resourceVersion": metadata.resource_version},
-            "status": {"loadBalancer": {"ingress": wanted.get("ingress")}},
+            "status": {"loadBalancer": {"ingress": desired.get("ingress")}},
         });
         let ingress_key = (metadata.namespace.as_str(), metadata.name.as_str());
         let (r, kind) = (ingresses(), PatchKind::Merge);

@@ -19,12 +19,12 @@ const CA_KEY: &str = "ca.crt";
 ///
 /// # Errors
 /// The policy is not valid, so no request may reach the backend.
-pub fn settings(
+pub fn for_backend(
     backend: &BackendRef,
     service: Option<&ServiceView>,
     objects: &dyn Objects,
 ) -> Option<Result<BackendTls, Condition>> {
-    let port = backend.check(service).ok()?;
+    let port = backend.check_port(service).ok()?;
     let policies = objects.tls_policies(&backend.service.namespace);
     let targets_backend = |reference: &&Reference| {
         let matches_port = reference
@@ -48,7 +48,7 @@ pub fn settings(
         ))
     });
     let policy = found.min_by_key(|(precedence, _)| *precedence)?.1;
-    Some(read(policy, objects))
+    Some(resolve_policy(policy, objects))
 }
 
 fn is_service(reference: &Reference) -> bool {
@@ -69,7 +69,10 @@ pub fn config_maps(policies: &[Arc<BackendTlsPolicyView>]) -> BTreeSet<ObjectNam
 ///
 /// # Errors
 /// The policy is not valid; the error is the false condition for its status.
-pub fn read(policy: &BackendTlsPolicyView, objects: &dyn Objects) -> Result<BackendTls, Condition> {
+pub fn resolve_policy(
+    policy: &BackendTlsPolicyView,
+    objects: &dyn Objects,
+) -> Result<BackendTls, Condition> {
     let validation = &policy.spec.validation;
     let unresolved =
         |reason, message: String| Err(Condition::new_false("ResolvedRefs", reason, message));

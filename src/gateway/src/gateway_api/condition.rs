@@ -43,7 +43,7 @@ impl Condition {
     }
 
     /// Returns the condition as JSON. If its status is unchanged, `lastTransitionTime` is kept from `old`, the current conditions.
-    pub fn write(&self, old: &[Value], generation: i64, now: Timestamp) -> Value {
+    pub fn to_json(&self, old: &[Value], generation: i64, now: Timestamp) -> Value {
         let status = if self.is_true { "True" } else { "False" };
         let old = old.iter().find(|c| text(c, &["type"]) == self.kind);
         let same = old.filter(|c| text(c, &["status"]) == status);
@@ -60,12 +60,12 @@ impl Condition {
 }
 
 /// Returns all conditions as JSON.
-pub fn write_all(
+pub fn conditions_to_json(
     conditions: &[Condition],
     old: &[Value],
     generation: i64,
     now: Timestamp,
 ) -> Vec<Value> {
-    let written = conditions.iter().map(|c| c.write(old, generation, now));
+    let written = conditions.iter().map(|c| c.to_json(old, generation, now));
     written.collect()
 }

@@ -3,16 +3,16 @@
 //! They have the fields, defaults and limits of the API. The gateway checks the rules that the schemas do not express, and reports
 //! violations as conditions.
 
-use kontiki_reconcile::definitions::DefinitionBundle;
+use kontiki_reconcile::builtin_crds::DefinitionBundle;
 
 /// The definitions.
 pub static DEFINITIONS: DefinitionBundle = DefinitionBundle {
     group: super::GROUP,
     categories: &["gateway-api"],
-    approved: "https://github.com/kubernetes-sigs/gateway-api",
+    api_approval_url: "https://github.com/kubernetes-sigs/gateway-api",
     version_annotation: "gateway.networking.k8s.io/bundle-version",
     version: "v1.6.0+kontiki.1",
-    description: include_str!("definitions.txt"),
+    definition_source: include_str!("definitions.txt"),
 };
 
 #[cfg(test)]
@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_description_leads_to_structural_definitions() {
+    fn the_description_generates_crds_with_defaults_and_limits() {
         let all = DEFINITIONS.definitions();
         assert_eq!(all.len(), 9);
         for definition in &all {

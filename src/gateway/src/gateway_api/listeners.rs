@@ -8,7 +8,7 @@ use kontiki_api::labels::Selector;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 
 use super::condition::Condition;
-use super::{GROUP, may_refer};
+use super::{GROUP, is_reference_permitted};
 use crate::certificates::NamedCertificate;
 use crate::config::{ListenerProtocol, TlsCertificate};
 use crate::objects::Objects;
@@ -28,7 +28,7 @@ pub enum ListenerMode {
 
 /// The namespaces from which a listener accepts routes.
 #[derive(Clone, Debug, PartialEq)]
-enum Namespaces {
+enum AllowedNamespaces {
     All,
     Same,
     Selected(Selector),
@@ -50,8 +50,8 @@ pub struct Listener {
     /// The certificate of an HTTPS listener.
     pub certificate: Option<TlsCertificate>,
     /// The kinds of routes that the listener accepts.
-    pub kinds: Vec<RouteKind>,
-    namespaces: Namespaces,
+    pub route_kinds: Vec<RouteKind>,
+    namespaces: AllowedNamespaces,
     /// `Accepted`, `Conflicted`, `ResolvedRefs` and `Programmed`.
     pub conditions: Vec<Condition>,
 }
@@ -96,11 +96,11 @@ impl Listener {
     }
 
     /// Whether the listener accepts routes from this namespace.
-    pub fn allows(&self, namespace: &str, objects: &dyn Objects) -> bool {
+    pub fn allows_namespace(&self, namespace: &str, objects: &dyn Objects) -> bool {
         match &self.namespaces {
-            Namespaces::All => true,
-            Namespaces::Same => namespace == self.gateway.namespace,
-            Namespaces::Selected(selector) => {
+            AllowedNamespaces::All => true,
+            AllowedNamespaces::Same => namespace == self.gateway.namespace,
+            AllowedNamespaces::Selected(selector) => {
                 let found = objects.namespace(namespace);
                 found.is_some_and(|n| selector.matches(&n.metadata.labels))
             }
@@ -112,14 +112,14 @@ impl Listeners {
     /// Whether any listener selects routes by Namespace labels.
     pub fn uses_namespace_selector(&self) -> bool {
         let mut all = self.all.iter();
-        all.any(|l| matches!(l.namespaces, Namespaces::Selected(_)))
+        all.any(|l| matches!(l.namespaces, AllowedNamespaces::Selected(_)))
     }
 
-    /// Validates the listeners of all Gateways. `reserved` are the ports of Ingresses, which a listener can share only with the same
+    /// Validates the listeners of all Gateways. `ingress_ports` are the ports of Ingresses, which a listener can share only with the same
     /// protocol.
-    pub fn of(
+    pub fn validate(
         objects: &dyn Objects,
-        reserved: &BTreeMap<u16, ListenerProtocol>,
+        ingress_ports: &BTreeMap<u16, ListenerProtocol>,
         now: Timestamp,
     ) -> Listeners {
         let classes = objects.gateway_classes();
@@ -137,7 +137,7 @@ impl Listeners {
         gateways.sort_by_cached_key(age);
         let mut out = Listeners::default();
         // The first listener on a port determines the port's protocol.
-        let mut ports = reserved.clone();
+        let mut ports = ingress_ports.clone();
         for gateway in &gateways {
             out.gateways.insert(ObjectName::of(&gateway.metadata));
             for listener in &gateway.spec.listeners {
@@ -228,8 +228,8 @@ impl Listeners {
             hostname,
             mode,
             certificate,
-            kinds,
-            namespaces: namespaces(view),
+            route_kinds: kinds,
+            namespaces: allowed_namespaces(view),
             conditions: vec![accepted, conflicted, resolved, programmed],
         });
     }
@@ -261,7 +261,7 @@ impl Listeners {
             }
             let namespace = namespace.as_ref().unwrap_or(&gateway.namespace);
             let secret = ObjectName::new(namespace, name);
-            if !may_refer(
+            if !is_reference_permitted(
                 ("Gateway", &gateway.namespace),
                 ("Secret", &secret),
                 objects,
@@ -275,7 +275,7 @@ impl Listeners {
             }
             self.secrets.insert(secret.clone());
             let certificate = match objects.secret(&secret) {
-                ReferencedObjectState::Found(found) => NamedCertificate::read(&found),
+                ReferencedObjectState::Found(found) => NamedCertificate::from_secret(&found),
                 ReferencedObjectState::Missing => Err("does not exist".to_owned()),
                 ReferencedObjectState::Unknown => Err("is not read yet".to_owned()),
             };
@@ -310,27 +310,27 @@ fn route_kinds(
         return (supported.to_vec(), None);
     }
     let (mut kinds, mut invalid) = (Vec::new(), None);
-    for wanted in &view.allowed_routes.kinds {
-        let is_gateway_api = wanted.group.as_deref().unwrap_or(GROUP) == GROUP;
+    for listed in &view.allowed_routes.kinds {
+        let is_gateway_api = listed.group.as_deref().unwrap_or(GROUP) == GROUP;
         let found = supported
             .iter()
-            .find(|k| is_gateway_api && k.name() == wanted.kind);
+            .find(|k| is_gateway_api && k.name() == listed.kind);
         match found {
             Some(kind) => kinds.push(*kind),
-            None => invalid = Some(wanted.kind.clone()),
+            None => invalid = Some(listed.kind.clone()),
         }
     }
     (kinds, invalid)
 }
 
-fn namespaces(view: &ListenerView) -> Namespaces {
+fn allowed_namespaces(view: &ListenerView) -> AllowedNamespaces {
     let from = &view.allowed_routes.namespaces;
     match from.from.as_deref() {
-        Some("All") => Namespaces::All,
+        Some("All") => AllowedNamespaces::All,
         Some("Selector") => {
             let selector = from.selector.as_ref().and_then(|s| s.to_selector().ok());
-            Namespaces::Selected(selector.unwrap_or_else(Selector::nothing))
+            AllowedNamespaces::Selected(selector.unwrap_or_else(Selector::nothing))
         }
-        _ => Namespaces::Same,
+        _ => AllowedNamespaces::Same,
     }
 }

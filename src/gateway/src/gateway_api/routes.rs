@@ -8,10 +8,10 @@ use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::condition::{Condition, write_all};
+use super::condition::{Condition, conditions_to_json};
 use super::listeners::{Listener, ListenerMode, Listeners};
-use super::rules::Rules;
-use super::{GROUP, intersection};
+use super::rules::RuleTranslator;
+use super::{GROUP, hostname_intersection};
 use crate::backends::BackendRef;
 use crate::config::WeightedBackend;
 use crate::objects::Objects;
@@ -25,7 +25,7 @@ pub struct Attachment {
     /// The port.
     pub port: u16,
     /// The hostname of the listener.
-    pub listener: String,
+    pub listener_hostname: String,
     /// The intersection of the listener's and the route's hostname.
     pub hostname: String,
 }
@@ -41,15 +41,15 @@ pub struct ParentStatus {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RoutePlan {
     /// The creation time of the route.
-    pub created: String,
+    pub created_at: String,
     /// The ports and hostnames that the route is attached to.
     pub attachments: BTreeSet<Attachment>,
     /// The listeners, by Gateway and name.
     pub listeners: BTreeSet<(ObjectName, String)>,
     /// The routes for HTTP.
-    pub http: Vec<RankedRoute>,
+    pub http_routes: Vec<RankedRoute>,
     /// The backends for TLS, TCP and UDP.
-    pub stream: Vec<WeightedBackend>,
+    pub stream_backends: Vec<WeightedBackend>,
     /// The backends that the route refers to.
     pub backends: BTreeSet<BackendRef>,
     /// The status for each parent that the nodes serve.
@@ -65,7 +65,7 @@ pub fn attach(
 ) -> RoutePlan {
     let name = ObjectName::of(&view.metadata);
     let mut plan = RoutePlan {
-        created: view.metadata.creation_timestamp.clone().unwrap_or_default(),
+        created_at: view.metadata.creation_timestamp.clone().unwrap_or_default(),
         ..RoutePlan::default()
     };
     let mut parents = Vec::new();
@@ -80,13 +80,15 @@ pub fn attach(
     if parents.is_empty() {
         return plan;
     }
-    let mut rules = Rules::new(kind, &name, objects);
+    let mut rules = RuleTranslator::new(kind, &name, objects);
     match kind {
-        RouteKind::Http | RouteKind::Grpc => plan.http = rules.http(view),
-        RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp => plan.stream = rules.stream(view),
+        RouteKind::Http | RouteKind::Grpc => plan.http_routes = rules.http_routes(view),
+        RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp => {
+            plan.stream_backends = rules.stream_backends(view)
+        }
     }
     for (raw_parent, reference, gateway) in parents {
-        let accepted = match rules.refused.clone() {
+        let accepted = match rules.rejection.clone() {
             Some(refused) => Err(refused),
             None => plan.attach_to(kind, view, &reference, &gateway, listeners, objects),
         };
@@ -94,7 +96,7 @@ pub fn attach(
         let accepted = accepted.unwrap_or_else(|| Condition::new_true("Accepted", "Accepted"));
         plan.parents.push(ParentStatus {
             parent: raw_parent.clone(),
-            conditions: vec![accepted, rules.resolved.clone()],
+            conditions: vec![accepted, rules.resolved_refs.clone()],
         });
     }
     plan.backends = rules.backends;
@@ -140,7 +142,7 @@ impl RoutePlan {
             return refuse("NoMatchingParent", "the Gateway has no such listener");
         }
         let namespace = &view.metadata.namespace;
-        found.retain(|l| l.kinds.contains(&kind) && l.allows(namespace, objects));
+        found.retain(|l| l.route_kinds.contains(&kind) && l.allows_namespace(namespace, objects));
         if found.is_empty() {
             return refuse(
                 "NotAllowedByListeners",
@@ -149,7 +151,7 @@ impl RoutePlan {
         }
         let mut is_attached = false;
         for listener in found {
-            let hostnames = hostnames(view, listener);
+            let hostnames = common_hostnames(view, listener);
             if hostnames.is_empty() {
                 continue;
             }
@@ -160,7 +162,7 @@ impl RoutePlan {
                 self.attachments
                     .extend(hostnames.into_iter().map(|hostname| Attachment {
                         port: listener.port,
-                        listener: listener.hostname.clone(),
+                        listener_hostname: listener.hostname.clone(),
                         hostname,
                     }));
             }
@@ -175,19 +177,20 @@ impl RoutePlan {
     }
 
     /// Returns `status.parents`: the current entries of other controllers, followed by this controller's entries.
-    pub fn status(&self, view: &RouteView, now: Timestamp) -> Vec<Value> {
+    pub fn parent_statuses(&self, view: &RouteView, now: Timestamp) -> Vec<Value> {
         let current = &view.status.parents;
-        let is_own = |p: &&Value| text(p, &["controllerName"]) == GATEWAY_CONTROLLER_NAME;
-        let others = current.iter().filter(|p| !is_own(p)).cloned();
+        let is_this_controller =
+            |p: &&Value| text(p, &["controllerName"]) == GATEWAY_CONTROLLER_NAME;
+        let others = current.iter().filter(|p| !is_this_controller(p)).cloned();
         let own_entries = self.parents.iter().map(|parent| {
-            let old = current.iter().filter(is_own);
+            let old = current.iter().filter(is_this_controller);
             let mut old = old.filter(|p| p["parentRef"] == parent.parent);
             let old = old.next().and_then(|p| p["conditions"].as_array());
             let old = old.map(Vec::as_slice).unwrap_or_default();
             json!({
                 "parentRef": parent.parent,
                 "controllerName": GATEWAY_CONTROLLER_NAME,
-                "conditions": write_all(&parent.conditions, old, view.metadata.generation, now),
+                "conditions": conditions_to_json(&parent.conditions, old, view.metadata.generation, now),
             })
         });
         others.chain(own_entries).collect()
@@ -196,12 +199,12 @@ impl RoutePlan {
 
 /// The hostnames that a route and a listener have in common. The empty name stands for all hostnames, and is used for TCP and UDP
 /// listeners.
-fn hostnames(view: &RouteView, listener: &Listener) -> BTreeSet<String> {
+fn common_hostnames(view: &RouteView, listener: &Listener) -> BTreeSet<String> {
     let has_hostnames = !matches!(listener.mode, Some(ListenerMode::Tcp | ListenerMode::Udp));
     if view.spec.hostnames.is_empty() || !has_hostnames {
         return [listener.hostname.clone()].into();
     }
     let names = view.spec.hostnames.iter().map(|h| h.to_lowercase());
-    let common = names.filter_map(|h| intersection(&listener.hostname, &h));
+    let common = names.filter_map(|h| hostname_intersection(&listener.hostname, &h));
     common.collect()
 }

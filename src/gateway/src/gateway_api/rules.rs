@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::condition::Condition;
-use super::may_refer;
+use super::is_reference_permitted;
 use crate::backends::{BackendRef, PortRef, ProtocolChoice};
 use crate::config::{Filter, HttpRoute, PathMatch, RequestMatch, ValueMatch, WeightedBackend};
 use crate::ingress::is_valid_regex;
@@ -23,48 +23,52 @@ const SESSION_COOKIE: &str = "session";
 const NO_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 
 /// Translates the rules of one route, and collects their errors as conditions.
-pub(super) struct Rules<'a> {
+pub(super) struct RuleTranslator<'a> {
     kind: RouteKind,
     name: ObjectName,
     objects: &'a dyn Objects,
     pub(super) backends: BTreeSet<BackendRef>,
     /// The `ResolvedRefs` condition.
-    pub(super) resolved: Condition,
+    pub(super) resolved_refs: Condition,
     /// Why the route is not accepted.
-    pub(super) refused: Option<Condition>,
+    pub(super) rejection: Option<Condition>,
 }
 
-impl<'a> Rules<'a> {
-    pub(super) fn new(kind: RouteKind, name: &ObjectName, objects: &'a dyn Objects) -> Rules<'a> {
-        Rules {
+impl<'a> RuleTranslator<'a> {
+    pub(super) fn new(
+        kind: RouteKind,
+        name: &ObjectName,
+        objects: &'a dyn Objects,
+    ) -> RuleTranslator<'a> {
+        RuleTranslator {
             kind,
             name: name.clone(),
             objects,
             backends: BTreeSet::new(),
-            resolved: Condition::new_true("ResolvedRefs", "ResolvedRefs"),
-            refused: None,
+            resolved_refs: Condition::new_true("ResolvedRefs", "ResolvedRefs"),
+            rejection: None,
         }
     }
 
-    fn refuse(&mut self, message: String) {
+    fn reject_route(&mut self, message: String) {
         let refused = Condition::new_false("Accepted", "UnsupportedValue", message);
-        self.refused.get_or_insert(refused);
+        self.rejection.get_or_insert(refused);
     }
 
     /// The routes of an HTTPRoute or a GRPCRoute.
-    pub(super) fn http(&mut self, view: &RouteView) -> Vec<RankedRoute> {
+    pub(super) fn http_routes(&mut self, view: &RouteView) -> Vec<RankedRoute> {
         let created = view.metadata.creation_timestamp.as_deref();
         let mut out = Vec::new();
         for (i, rule) in view.spec.rules.iter().enumerate() {
-            let route = self.rule(rule);
+            let route = self.translate_rule(rule);
             let match_all = [MatchView::default()];
             let matches: &[MatchView] = if rule.matches.is_empty() {
                 &match_all
             } else {
                 rule.matches.as_slice()
             };
-            for wanted in matches {
-                let Some(matches) = self.request_match(wanted) else {
+            for match_view in matches {
+                let Some(matches) = self.request_match(match_view) else {
                     continue;
                 };
                 let precedence =
@@ -80,14 +84,14 @@ impl<'a> Rules<'a> {
     }
 
     /// The backends of a TLSRoute, a TCPRoute or a UDPRoute.
-    pub(super) fn stream(&mut self, view: &RouteView) -> Vec<WeightedBackend> {
+    pub(super) fn stream_backends(&mut self, view: &RouteView) -> Vec<WeightedBackend> {
         let rules = view.spec.rules.iter().take(1);
         let references = rules.flat_map(|rule| &rule.backend_refs);
         let mut out = Vec::new();
         for reference in references {
-            let name = self.backend(&reference.reference, None);
+            let name = self.resolve_backend(&reference.reference, None);
             let name = name.unwrap_or_else(|condition| {
-                self.unresolved(condition);
+                self.record_unresolved_ref(condition);
                 // The empty name has no endpoints, so the connections for this backend are closed.
                 String::new()
             });
@@ -100,7 +104,7 @@ impl<'a> Rules<'a> {
         out
     }
 
-    fn rule(&mut self, rule: &RuleView) -> HttpRoute {
+    fn translate_rule(&mut self, rule: &RuleView) -> HttpRoute {
         let session = rule.session_persistence.as_ref().map(|s| {
             let cookie = s.cookie.as_ref().and_then(|c| c.name.clone());
             let name = s.session_name.clone().or(cookie);
@@ -108,10 +112,10 @@ impl<'a> Rules<'a> {
         });
         let mut backends = Vec::new();
         for reference in &rule.backend_refs {
-            let mut filters = self.filters(&reference.filters);
-            let name = self.backend(&reference.reference, session.as_deref());
+            let mut filters = self.translate_filters(&reference.filters);
+            let name = self.resolve_backend(&reference.reference, session.as_deref());
             let name = name.unwrap_or_else(|condition| {
-                self.unresolved(condition);
+                self.record_unresolved_ref(condition);
                 // The requests for this backend get an error response.
                 filters = vec![Filter::Respond(500)];
                 String::new()
@@ -124,9 +128,9 @@ impl<'a> Rules<'a> {
         }
         let mut timeout = |text: &Option<String>| {
             let text = text.as_deref()?;
-            let parsed = duration(text);
+            let parsed = parse_duration(text);
             if parsed.is_none() {
-                self.refuse(format!("{text:?} is no duration"));
+                self.reject_route(format!("{text:?} is no duration"));
             }
             parsed.map(|d| if d.is_zero() { NO_TIMEOUT } else { d })
         };
@@ -139,7 +143,7 @@ impl<'a> Rules<'a> {
         HttpRoute {
             source: format!("{} {}", self.kind.name(), self.name),
             matches: RequestMatch::default(),
-            filters: self.filters(&rule.filters),
+            filters: self.translate_filters(&rule.filters),
             backends,
             request_timeout: request_timeout.filter(|timeout| *timeout != NO_TIMEOUT),
             // Without a value the proxy would apply its default, which can be shorter than the timeout of the request.
@@ -149,14 +153,14 @@ impl<'a> Rules<'a> {
         }
     }
 
-    fn unresolved(&mut self, condition: Condition) {
-        if self.resolved.is_true {
-            self.resolved = condition;
+    fn record_unresolved_ref(&mut self, condition: Condition) {
+        if self.resolved_refs.is_true {
+            self.resolved_refs = condition;
         }
     }
 
     /// Resolves a backend reference, and returns the backend's name.
-    fn backend(
+    fn resolve_backend(
         &mut self,
         reference: &Reference,
         cookie: Option<&str>,
@@ -176,7 +180,7 @@ impl<'a> Rules<'a> {
         let namespace = namespace.unwrap_or(&self.name.namespace);
         let service = ObjectName::new(namespace, &reference.name);
         let from = (self.kind.name(), self.name.namespace.as_str());
-        if !may_refer(from, ("Service", &service), self.objects) {
+        if !is_reference_permitted(from, ("Service", &service), self.objects) {
             let message = format!("no ReferenceGrant allows Service {service}");
             return Err(unresolved("RefNotPermitted", message));
         }
@@ -199,29 +203,29 @@ impl<'a> Rules<'a> {
         // The backend is tracked even if its Service is missing, so that the route works as soon as the Service exists.
         self.backends.insert(backend.clone());
         let service = self.objects.service(&backend.service);
-        match backend.check(service.as_deref()) {
+        match backend.check_port(service.as_deref()) {
             Ok(_) => Ok(backend.name()),
             Err(problem) => Err(unresolved("BackendNotFound", problem.message)),
         }
     }
 
-    fn value(&mut self, view: &ValueView) -> Option<ValueMatch> {
+    fn value_match(&mut self, view: &ValueView) -> Option<ValueMatch> {
         let value = view.value.clone().unwrap_or_default();
         if view.type_.as_deref() != Some("RegularExpression") {
             return Some(ValueMatch::Exact(value));
         }
-        self.pattern(value).map(ValueMatch::Regex)
+        self.checked_regex(value).map(ValueMatch::Regex)
     }
 
-    fn pattern(&mut self, pattern: String) -> Option<String> {
+    fn checked_regex(&mut self, pattern: String) -> Option<String> {
         if is_valid_regex(&pattern) {
             return Some(pattern);
         }
-        self.refuse(format!("{pattern:?} is not a valid regular expression"));
+        self.reject_route(format!("{pattern:?} is not a valid regular expression"));
         None
     }
 
-    fn values(
+    fn value_matches(
         &mut self,
         views: &[ValueView],
         is_header: bool,
@@ -233,7 +237,7 @@ impl<'a> Rules<'a> {
             } else {
                 view.name.clone()
             };
-            let value = self.value(view)?;
+            let value = self.value_match(view)?;
             // If several conditions have the same name, only the first applies.
             if !out.iter().any(|(known, _)| *known == name) {
                 out.push((name, value));
@@ -254,26 +258,26 @@ impl<'a> Rules<'a> {
                 let path = self.grpc_path(is_regex, service.as_deref(), method.as_deref())?;
                 (path, None)
             }
-            Some(MethodView::Http(method)) => (self.path(view)?, Some(method.clone())),
-            None => (self.path(view)?, None),
+            Some(MethodView::Http(method)) => (self.path_match(view)?, Some(method.clone())),
+            None => (self.path_match(view)?, None),
         };
         Some(RequestMatch {
             path,
             method,
             // `true`: these are headers, whose names are case-insensitive.
-            headers: self.values(&view.headers, true)?,
-            query: self.values(&view.query_params, false)?,
+            headers: self.value_matches(&view.headers, true)?,
+            query: self.value_matches(&view.query_params, false)?,
         })
     }
 
-    fn path(&mut self, view: &MatchView) -> Option<PathMatch> {
+    fn path_match(&mut self, view: &MatchView) -> Option<PathMatch> {
         let Some(path) = &view.path else {
             return Some(PathMatch::default());
         };
         let value = path.value.clone().unwrap_or_else(|| "/".to_owned());
         match path.type_.as_deref() {
             Some("Exact") => Some(PathMatch::Exact(value)),
-            Some("RegularExpression") => self.pattern(value).map(PathMatch::Regex),
+            Some("RegularExpression") => self.checked_regex(value).map(PathMatch::Regex),
             _ => {
                 let prefix = value.trim_end_matches('/');
                 let prefix = if prefix.is_empty() { "/" } else { prefix };
@@ -292,7 +296,7 @@ impl<'a> Rules<'a> {
         let any = "[^/]+";
         if is_regex {
             let (service, method) = (service.unwrap_or(any), method.unwrap_or(any));
-            let pattern = self.pattern(format!("/(?:{service})/(?:{method})$"));
+            let pattern = self.checked_regex(format!("/(?:{service})/(?:{method})$"));
             return pattern.map(PathMatch::Regex);
         }
         Some(match (service, method) {
@@ -305,7 +309,7 @@ impl<'a> Rules<'a> {
 }
 
 /// Parses a duration such as `1h30m` or `500ms` (GEP-2257).
-fn duration(text: &str) -> Option<Duration> {
+fn parse_duration(text: &str) -> Option<Duration> {
     let (mut total, mut rest) = (Duration::ZERO, text);
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit())?;
@@ -345,7 +349,7 @@ mod tests {
             ("", None),
         ] {
             assert_eq!(
-                duration(text),
+                parse_duration(text),
                 expected.map(Duration::from_millis),
                 "{text:?}"
             );

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::covers;
+use super::hostname_covers;
 use super::listeners::{Listener, ListenerMode, Listeners};
 use super::routes::{Attachment, RoutePlan};
 use crate::backends::BackendRef;
@@ -116,10 +116,10 @@ impl GatewayState {
     }
 
     /// The TLS mode and routes for a hostname on a port; `None` if no listener or route has exactly this hostname.
-    pub fn host(&self, port: u16, hostname: &str) -> Option<ListenerHost> {
+    pub fn listener_host(&self, port: u16, hostname: &str) -> Option<ListenerHost> {
         let is_candidate = |l: &&Listener| {
             let is_stream = matches!(l.mode, Some(ListenerMode::Tcp | ListenerMode::Udp));
-            l.port == port && !is_stream && l.is_usable() && covers(&l.hostname, hostname)
+            l.port == port && !is_stream && l.is_usable() && hostname_covers(&l.hostname, hostname)
         };
         let candidates = self.listeners.all.iter().filter(is_candidate);
         // Only the most specific listener serves the hostname. In a tie, the listener of the oldest Gateway provides the certificate.
@@ -129,13 +129,13 @@ impl GatewayState {
             let found = ids.filter_map(|id| self.routes.get_key_value(id));
             let attachment = Attachment {
                 port,
-                listener: listener.hostname.clone(),
+                listener_hostname: listener.hostname.clone(),
                 hostname: name.to_owned(),
             };
             let mut found: Vec<_> = found
                 .filter(|(_, r)| r.attachments.contains(&attachment))
                 .collect();
-            found.sort_by_key(|(id, route)| (&route.created, *id));
+            found.sort_by_key(|(id, route)| (&route.created_at, *id));
             found
         };
         let exact = attached(hostname);
@@ -143,13 +143,16 @@ impl GatewayState {
             return None;
         }
         let http = |found: &[(&RouteId, &RoutePlan)]| -> Vec<RankedRoute> {
-            found.iter().flat_map(|(_, r)| r.http.clone()).collect()
+            found
+                .iter()
+                .flat_map(|(_, r)| r.http_routes.clone())
+                .collect()
         };
-        let wider = wider_names(hostname).into_iter();
+        let wider = covering_wildcards(hostname).into_iter();
         let wider = wider.map(|name| http(&attached(&name)));
         let tls = match listener.mode {
             Some(ListenerMode::TlsPassthrough) => {
-                let first = exact.first().map(|(_, r)| r.stream.clone());
+                let first = exact.first().map(|(_, r)| r.stream_backends.clone());
                 Some(TlsMode::Passthrough(first.unwrap_or_default()))
             }
             _ => listener.certificate.clone().map(TlsMode::Terminate),
@@ -162,15 +165,16 @@ impl GatewayState {
     }
 
     /// The backends of each TCP and UDP port, which come from the oldest attached route.
-    pub fn streams(&self) -> BTreeMap<u16, Vec<WeightedBackend>> {
+    pub fn stream_backends(&self) -> BTreeMap<u16, Vec<WeightedBackend>> {
         // The keys are ordered by kind, and TCP and UDP are the last two kinds.
         let first = (RouteKind::Tcp, ObjectName::default());
         let mut routes: Vec<_> = self.routes.range(first..).collect();
-        routes.sort_by_key(|(id, route)| (&route.created, *id));
+        routes.sort_by_key(|(id, route)| (&route.created_at, *id));
         let mut out = BTreeMap::new();
         for (_, route) in routes {
             for Attachment { port, .. } in &route.attachments {
-                out.entry(*port).or_insert_with(|| route.stream.clone());
+                out.entry(*port)
+                    .or_insert_with(|| route.stream_backends.clone());
             }
         }
         out
@@ -178,7 +182,7 @@ impl GatewayState {
 }
 
 /// The wildcards that match a hostname, most specific first, followed by the empty name.
-fn wider_names(hostname: &str) -> Vec<String> {
+fn covering_wildcards(hostname: &str) -> Vec<String> {
     let mut out = Vec::new();
     let mut rest = hostname.strip_prefix("*.").unwrap_or(hostname);
     if rest.len() < hostname.len() {
@@ -210,13 +214,17 @@ mod tests {
             ("*.c", vec![""]),
             ("", vec![]),
         ] {
-            assert_eq!(wider_names(hostname), expected, "{hostname:?}");
+            assert_eq!(covering_wildcards(hostname), expected, "{hostname:?}");
             assert!(
-                wider_names(hostname)
+                covering_wildcards(hostname)
                     .iter()
-                    .all(|wider| covers(wider, hostname))
+                    .all(|wider| hostname_covers(wider, hostname))
             );
         }
-        assert!(!covers("*.b.c", "b.c") && !covers("a.b.c", "*.b.c") && !covers("*.b.c", "ab.c"));
+        assert!(
+            !hostname_covers("*.b.c", "b.c")
+                && !hostname_covers("a.b.c", "*.b.c")
+                && !hostname_covers("*.b.c", "ab.c")
+        );
     }
 }

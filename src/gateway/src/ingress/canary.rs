@@ -21,10 +21,10 @@ pub struct Canary {
 }
 
 /// A header condition, and whether matching requests go to the canary.
-type Selection = ((String, ValueMatch), bool);
+type CanaryCondition = ((String, ValueMatch), bool);
 
 impl Canary {
-    fn selections(&self) -> Vec<Selection> {
+    fn header_conditions(&self) -> Vec<CanaryCondition> {
         let mut out = Vec::new();
         if let Some(header) = &self.header {
             let exact = |value: &str| (header.clone(), ValueMatch::Exact(value.to_owned()));
@@ -50,15 +50,18 @@ impl Canary {
 
     /// Splits `main` into ordered routes that send the selected requests to the canary's `backends`. All of them keep the filters of
     /// `main`.
-    pub fn split(&self, main: &HttpRoute, backends: &[WeightedBackend]) -> Vec<HttpRoute> {
-        let selected = self.selections().into_iter().map(|(condition, is_canary)| {
-            let mut route = main.clone();
-            route.matches.headers.push(condition);
-            if is_canary {
-                route.backends = backends.to_vec();
-            }
-            route
-        });
+    pub fn split_route(&self, main: &HttpRoute, backends: &[WeightedBackend]) -> Vec<HttpRoute> {
+        let selected = self
+            .header_conditions()
+            .into_iter()
+            .map(|(condition, is_canary)| {
+                let mut route = main.clone();
+                route.matches.headers.push(condition);
+                if is_canary {
+                    route.backends = backends.to_vec();
+                }
+                route
+            });
         let total = self.weight_total.max(1);
         let weight = self.weight.min(total);
         let share = |group: &[WeightedBackend], weight: u32| {

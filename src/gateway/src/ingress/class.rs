@@ -8,7 +8,7 @@ use kontiki_api::well_known::{
 };
 
 /// The name of the IngressClass that clusters have from the start.
-pub const CLASS: &str = "kontiki";
+pub const CLASS_NAME: &str = "kontiki";
 
 /// The IngressClasses that this gateway serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct ServedClasses {
 
 impl ServedClasses {
     /// Selects the classes that this gateway serves.
-    pub fn of(classes: &[Arc<IngressClassView>]) -> ServedClasses {
+    pub fn from_classes(classes: &[Arc<IngressClassView>]) -> ServedClasses {
         let served = classes
             .iter()
             .filter(|c| c.spec.controller == GATEWAY_CONTROLLER_NAME);
@@ -31,7 +31,7 @@ impl ServedClasses {
 
     /// Whether the gateway serves an Ingress, according to its `ingressClassName`, else its deprecated class annotation, else the default
     /// class.
-    pub fn includes(&self, ingress: &IngressView) -> bool {
+    pub fn serves(&self, ingress: &IngressView) -> bool {
         let annotation = ingress.metadata.annotations.get(INGRESS_CLASS_ANNOTATION);
         let class = ingress.spec.ingress_class_name.as_ref().or(annotation);
         let class = class.filter(|c| !c.is_empty());

@@ -30,25 +30,25 @@ pub struct IngressVirtualHosts {
     pub problems: Vec<(ObjectName, Problem)>,
 }
 
-/// Merges the Ingresses' entries for a hostname, which are ordered oldest first. `for_all` are the entries for all hostnames, whose default
+/// Merges the Ingresses' entries for a hostname, which are ordered oldest first. `catch_all_entries` are the entries for all hostnames, whose default
 /// backends get the requests that no path matches.
 pub fn virtual_hosts(
-    parts: &[(&ObjectName, &IngressHost)],
-    for_all: &[(&ObjectName, &IngressHost)],
+    entries: &[(&ObjectName, &IngressHost)],
+    catch_all_entries: &[(&ObjectName, &IngressHost)],
     https_port: u16,
 ) -> IngressVirtualHosts {
     let mut out = IngressVirtualHosts {
-        certificate: parts.iter().find_map(|(_, h)| h.certificate.clone()),
-        has_tls: parts.iter().any(|(_, h)| h.has_tls),
+        certificate: entries.iter().find_map(|(_, h)| h.certificate.clone()),
+        has_tls: entries.iter().any(|(_, h)| h.has_tls),
         ..IngressVirtualHosts::default()
     };
-    let routes = parts.iter().flat_map(|(_, h)| &h.routes);
+    let routes = entries.iter().flat_map(|(_, h)| &h.routes);
     let (canaries, mains): (Vec<&IngressRoute>, Vec<_>) = routes.partition(|r| r.canary.is_some());
     let mut is_used = vec![false; canaries.len()];
     for main in mains
         .iter()
         .copied()
-        .chain(fallback(&mains, parts, for_all))
+        .chain(default_route(&mains, entries, catch_all_entries))
     {
         let matches = &main.ranked.route.matches;
         let found = canaries.iter().enumerate();
@@ -60,7 +60,7 @@ pub fn virtual_hosts(
         is_used[i] = true;
         let backends = &canary.ranked.route.backends;
         let conditions = canary.canary.iter();
-        for route in conditions.flat_map(|c| c.split(&main.ranked.route, backends)) {
+        for route in conditions.flat_map(|c| c.split_route(&main.ranked.route, backends)) {
             out.add(main, route, https_port);
         }
     }
@@ -74,17 +74,17 @@ pub fn virtual_hosts(
 }
 
 /// The route to the default backend, unless another route already matches all paths.
-fn fallback<'a>(
+fn default_route<'a>(
     mains: &[&IngressRoute],
-    parts: &[(&ObjectName, &'a IngressHost)],
-    for_all: &[(&ObjectName, &'a IngressHost)],
+    entries: &[(&ObjectName, &'a IngressHost)],
+    catch_all_entries: &[(&ObjectName, &'a IngressHost)],
 ) -> Option<&'a IngressRoute> {
     let matches_all = |r: &&IngressRoute| r.ranked.route.matches == RequestMatch::default();
     if mains.iter().any(matches_all) {
         return None;
     }
-    let mut all = parts.iter().chain(for_all);
-    all.find_map(|(_, host)| host.fallback.as_ref())
+    let mut all = entries.iter().chain(catch_all_entries);
+    all.find_map(|(_, host)| host.default_route.as_ref())
 }
 
 impl IngressVirtualHosts {

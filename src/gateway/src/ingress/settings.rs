@@ -87,7 +87,7 @@ pub struct Settings {
     /// `backend-protocol`.
     pub protocol: ProtocolChoice,
     /// `whitelist-source-range`.
-    pub sources: Option<Vec<IpNet>>,
+    pub allowed_source_ranges: Option<Vec<IpNet>>,
     /// `canary` and its conditions.
     pub canary: Option<Canary>,
     /// `auth-type`, `auth-secret` and others.
@@ -107,35 +107,35 @@ pub struct Settings {
     /// `upstream-vhost`.
     pub backend_hostname: Option<String>,
     /// Whether all requests are refused, because an annotation that restricts access is invalid or unsupported.
-    pub is_denied: bool,
+    pub denies_all_requests: bool,
 }
 
 /// Reads annotations, and records which of them were recognized.
 struct AnnotationReader<'a> {
     /// The annotations that have not been read yet, by their names without the prefix.
-    left: BTreeMap<&'a str, &'a str>,
+    unread: BTreeMap<&'a str, &'a str>,
     problems: Vec<Problem>,
 }
 
 impl<'a> AnnotationReader<'a> {
     fn take(&mut self, name: &str) -> Option<&'a str> {
-        self.left.remove(name).map(str::trim)
+        self.unread.remove(name).map(str::trim)
     }
 
-    fn flag(&mut self, name: &str) -> Option<bool> {
-        self.parsed(name, |text| text.to_lowercase().parse().ok())
+    fn take_bool(&mut self, name: &str) -> Option<bool> {
+        self.take_parsed(name, |text| text.to_lowercase().parse().ok())
     }
 
-    fn parsed<T>(&mut self, name: &str, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
+    fn take_parsed<T>(&mut self, name: &str, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
         let text = self.take(name)?;
         let value = parse(text);
         if value.is_none() {
-            self.invalid(name, text);
+            self.report_invalid(name, text);
         }
         value
     }
 
-    fn invalid(&mut self, name: &str, text: &str) {
+    fn report_invalid(&mut self, name: &str, text: &str) {
         let message = format!("annotation {PREFIX}{name} has an invalid value: {text:?}");
         self.problems
             .push(Problem::new("InvalidAnnotation", message));
@@ -144,50 +144,60 @@ impl<'a> AnnotationReader<'a> {
 
 impl Settings {
     /// Parses the annotations of an Ingress. The problems list the annotations that have no effect.
-    pub fn read(annotations: &BTreeMap<String, String>) -> (Settings, Vec<Problem>) {
+    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> (Settings, Vec<Problem>) {
         let nginx_annotations = annotations.iter();
         let nginx_annotations =
             nginx_annotations.filter_map(|(k, v)| Some((k.strip_prefix(PREFIX)?, v.as_str())));
-        let mut r = AnnotationReader {
-            left: nginx_annotations.collect(),
+        let mut reader = AnnotationReader {
+            unread: nginx_annotations.collect(),
             problems: Vec::new(),
         };
-        let (sources, is_denied) = sources(&mut r);
-        let (auth, is_auth_invalid) = auth(&mut r);
-        let is_restriction_unsupported = unsupported_restrictions(&mut r);
+        let (sources, is_denied) = sources(&mut reader);
+        let (auth, is_auth_invalid) = auth(&mut reader);
+        let is_restriction_unsupported = unsupported_restrictions(&mut reader);
         let settings = Settings {
-            rewrite_target: r
+            rewrite_target: reader
                 .take("rewrite-target")
                 .filter(|t| !t.is_empty())
                 .map(Into::into),
-            use_regex: r.flag("use-regex").unwrap_or_default(),
-            https_redirect: https_redirect(&mut r),
-            body_bytes_max: r.parsed("proxy-body-size", size_bytes).filter(|b| *b > 0),
-            protocol: r.parsed("backend-protocol", protocol).unwrap_or_default(),
-            sources,
-            canary: canary(&mut r),
+            use_regex: reader.take_bool("use-regex").unwrap_or_default(),
+            https_redirect: https_redirect(&mut reader),
+            body_bytes_max: reader
+                .take_parsed("proxy-body-size", size_bytes)
+                .filter(|b| *b > 0),
+            protocol: reader
+                .take_parsed("backend-protocol", protocol)
+                .unwrap_or_default(),
+            allowed_source_ranges: sources,
+            canary: canary(&mut reader),
             auth,
-            cors: cors(&mut r),
-            backend_timeout: Some(timeout(&mut r)),
-            affinity_cookie: affinity_cookie(&mut r),
-            app_root: r.parsed("app-root", |t| t.starts_with('/').then(|| t.to_owned())),
-            redirect: redirect(&mut r),
-            aliases: r
+            cors: cors(&mut reader),
+            backend_timeout: Some(timeout(&mut reader)),
+            affinity_cookie: affinity_cookie(&mut reader),
+            app_root: reader.take_parsed("app-root", |t| t.starts_with('/').then(|| t.to_owned())),
+            redirect: redirect(&mut reader),
+            aliases: reader
                 .take("server-alias")
                 .map(comma_separated)
                 .unwrap_or_default(),
-            backend_hostname: r.take("upstream-vhost").map(Into::into),
-            is_denied: is_denied || is_auth_invalid || is_restriction_unsupported,
+            backend_hostname: reader.take("upstream-vhost").map(Into::into),
+            denies_all_requests: is_denied || is_auth_invalid || is_restriction_unsupported,
         };
-        r.left
+        reader
+            .unread
             .retain(|name, _| !IGNORED_TUNING_ANNOTATIONS.contains(name));
-        if !r.left.is_empty() {
-            let names: Vec<String> = r.left.keys().map(|n| format!("{PREFIX}{n}")).collect();
+        if !reader.unread.is_empty() {
+            let names: Vec<String> = reader
+                .unread
+                .keys()
+                .map(|n| format!("{PREFIX}{n}"))
+                .collect();
             let message = format!("these annotations have no effect: {}", names.join(", "));
-            r.problems
+            reader
+                .problems
                 .push(Problem::new("UnsupportedAnnotation", message));
         }
-        (settings, r.problems)
+        (settings, reader.problems)
     }
 }
 
@@ -200,8 +210,8 @@ fn comma_separated(text: &str) -> Vec<String> {
 
 fn https_redirect(reader: &mut AnnotationReader<'_>) -> HttpsRedirect {
     let (with_certificate, always) = (
-        reader.flag("ssl-redirect"),
-        reader.flag("force-ssl-redirect"),
+        reader.take_bool("ssl-redirect"),
+        reader.take_bool("force-ssl-redirect"),
     );
     match (always, with_certificate) {
         (Some(true), _) => HttpsRedirect::Always,
@@ -244,7 +254,7 @@ fn sources(reader: &mut AnnotationReader<'_>) -> (Option<Vec<IpNet>>, bool) {
             t.parse().ok().or_else(address)
         };
         let Some(ranges) = comma_separated(text).iter().map(range).collect() else {
-            reader.invalid(name, text);
+            reader.report_invalid(name, text);
             return (None, true);
         };
         allowed = Some(ranges);
@@ -285,44 +295,48 @@ fn auth(reader: &mut AnnotationReader<'_>) -> (Option<AuthSettings>, bool) {
             (Some(auth), false)
         }
         (Some("basic"), secret) => {
-            reader.invalid("auth-secret", secret.unwrap_or_default());
+            reader.report_invalid("auth-secret", secret.unwrap_or_default());
             (None, true)
         }
         (Some(kind), _) => {
-            reader.invalid("auth-type", kind);
+            reader.report_invalid("auth-type", kind);
             (None, true)
         }
     }
 }
 
 fn canary(reader: &mut AnnotationReader<'_>) -> Option<Canary> {
-    let is_canary = reader.flag("canary");
+    let is_canary = reader.take_bool("canary");
     let number = |text: &str| text.parse::<u32>().ok();
     let pattern = |text: &str| is_valid_regex(text).then(|| text.to_owned());
     let canary = Canary {
-        weight: reader.parsed("canary-weight", number).unwrap_or_default(),
-        weight_total: reader.parsed("canary-weight-total", number).unwrap_or(100),
+        weight: reader
+            .take_parsed("canary-weight", number)
+            .unwrap_or_default(),
+        weight_total: reader
+            .take_parsed("canary-weight-total", number)
+            .unwrap_or(100),
         header: reader.take("canary-by-header").map(str::to_ascii_lowercase),
         header_value: reader.take("canary-by-header-value").map(Into::into),
-        header_pattern: reader.parsed("canary-by-header-pattern", pattern),
+        header_pattern: reader.take_parsed("canary-by-header-pattern", pattern),
         cookie: reader.take("canary-by-cookie").map(Into::into),
     };
     is_canary.unwrap_or_default().then_some(canary)
 }
 
 fn cors(reader: &mut AnnotationReader<'_>) -> Option<CorsSettings> {
-    let is_enabled = reader.flag("enable-cors").unwrap_or_default();
+    let is_enabled = reader.take_bool("enable-cors").unwrap_or_default();
     let origin = reader.take("cors-allow-origin").unwrap_or("*");
     let methods = reader.take("cors-allow-methods");
     let headers = reader.take("cors-allow-headers");
     let exposed = reader.take("cors-expose-headers");
-    let credentials = reader.flag("cors-allow-credentials").unwrap_or(true);
+    let credentials = reader.take_bool("cors-allow-credentials").unwrap_or(true);
     let max_age = reader.take("cors-max-age").unwrap_or("1728000");
     if !is_enabled {
         return None;
     }
     if origin.contains(',') || (origin.contains('*') && origin != "*") {
-        reader.invalid("cors-allow-origin", origin);
+        reader.report_invalid("cors-allow-origin", origin);
         return None;
     }
     let header = |name: &str, value: &str| (name.to_owned(), value.to_owned());
@@ -354,9 +368,9 @@ fn timeout(reader: &mut AnnotationReader<'_>) -> Duration {
         let number: Option<u64> = text.trim_end_matches('s').parse().ok();
         number.filter(|n| *n > 0).map(Duration::from_secs)
     };
-    let read = reader.parsed("proxy-read-timeout", seconds);
-    let connect = reader.parsed("proxy-connect-timeout", seconds);
-    let send = reader.parsed("proxy-send-timeout", seconds);
+    let read = reader.take_parsed("proxy-read-timeout", seconds);
+    let connect = reader.take_parsed("proxy-connect-timeout", seconds);
+    let send = reader.take_parsed("proxy-send-timeout", seconds);
     let read = read.unwrap_or(BACKEND_TIMEOUT_DEFAULT);
     [connect, send]
         .into_iter()
@@ -373,7 +387,7 @@ fn affinity_cookie(reader: &mut AnnotationReader<'_>) -> Option<String> {
     match affinity {
         Some("cookie") => Some(name.to_owned()),
         Some(other) => {
-            reader.invalid("affinity", other);
+            reader.report_invalid("affinity", other);
             None
         }
         None => None,
@@ -387,14 +401,16 @@ fn redirect(reader: &mut AnnotationReader<'_>) -> Option<Redirect> {
             .filter(|c| [301, 302, 303, 307, 308].contains(c))
     };
     let permanent = (
-        reader.parsed("permanent-redirect", url),
+        reader.take_parsed("permanent-redirect", parse_redirect_url),
         reader
-            .parsed("permanent-redirect-code", code)
+            .take_parsed("permanent-redirect-code", code)
             .unwrap_or(301),
     );
     let temporal = (
-        reader.parsed("temporal-redirect", url),
-        reader.parsed("temporal-redirect-code", code).unwrap_or(302),
+        reader.take_parsed("temporal-redirect", parse_redirect_url),
+        reader
+            .take_parsed("temporal-redirect-code", code)
+            .unwrap_or(302),
     );
     let redirects = [temporal, permanent].into_iter();
     let mut redirects = redirects.filter_map(|(to, status)| Some(Redirect { status, ..to? }));
@@ -402,7 +418,7 @@ fn redirect(reader: &mut AnnotationReader<'_>) -> Option<Redirect> {
 }
 
 /// Parses a redirect URL. If it ends with `$request_uri`, the path of the request is kept.
-fn url(text: &str) -> Option<Redirect> {
+fn parse_redirect_url(text: &str) -> Option<Redirect> {
     let keeps_path = text.ends_with("$request_uri");
     let uri: http::Uri = text.trim_end_matches("$request_uri").parse().ok()?;
     let path = uri.path_and_query().map_or("/", |p| p.as_str());

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::fake::{certificate, now, outcome, service};
-use super::gateway_tests::{gateway, http_listener, objects, reasons, route, to};
+use super::fake::{now, service_with_slice, simulate_request, tls_secret};
+use super::gateway_tests::{
+    backend_refs, class_and_gateway, condition_reasons, http_listener, objects_with_services, route,
+};
 use super::*;
 
 fn https_listener(port: u16) -> Value {
@@ -16,9 +18,9 @@ fn https_listener(port: u16) -> Value {
 
 #[test]
 fn expired_and_mismatched_certificates_are_reported_and_not_served() {
-    let (_, valid) = certificate("tls", "a.example.com");
+    let (_, valid) = tls_secret("tls", "a.example.com");
     let mut mismatched = valid.clone();
-    mismatched["data"]["tls.key"] = certificate("tls", "a.example.com").1["data"]["tls.key"].take();
+    mismatched["data"]["tls.key"] = tls_secret("tls", "a.example.com").1["data"]["tls.key"].take();
     let tls = json!([{"hosts": ["a.example.com"], "secretName": "tls"}]);
     let spec = json!({"tls": tls, "rules": [{"host": "a.example.com"}]});
     let ingress = json!({"metadata": {"name": "web"}, "spec": spec});
@@ -26,10 +28,11 @@ fn expired_and_mismatched_certificates_are_reported_and_not_served() {
         (valid, Timestamp::MAX, "has an expired certificate"),
         (mismatched, now(), "does not match its certificate"),
     ] {
-        let all = gateway(&json!([https_listener(8443)])).into_iter();
-        let objects = objects(all.chain([("Secret", secret), ("Ingress", ingress.clone())]));
+        let all = class_and_gateway(&json!([https_listener(8443)])).into_iter();
+        let objects =
+            objects_with_services(all.chain([("Secret", secret), ("Ingress", ingress.clone())]));
         let mut plan = objects.plan();
-        plan.update(&[Change::Time].into(), &objects, time);
+        plan.update(&[Change::TimeElapsed].into(), &objects, time);
         let problems = plan.problems(&ObjectName::new("shop", "web"), &objects);
         assert!(
             problems.iter().any(|p| p.message.contains(expected)),
@@ -52,29 +55,32 @@ fn expired_and_mismatched_certificates_are_reported_and_not_served() {
 
 #[test]
 fn listeners_that_require_client_certificates_are_not_served() {
-    let [class, (kind, mut object)] = gateway(&json!([443, 8443, 9443].map(https_listener)));
+    let [class, (kind, mut object)] =
+        class_and_gateway(&json!([443, 8443, 9443].map(https_listener)));
     let required = json!({"validation": {"caCertificateRefs": [{"name": "ca"}]}});
     let optional = json!({"validation": {"mode": "AllowInsecureFallback"}});
     let ports = json!([{"port": 8443, "tls": {}}, {"port": 9443, "tls": optional}]);
     object["spec"]["tls"] = json!({"frontend": {"default": required, "perPort": ports}});
-    let plan = objects([class, (kind, object), certificate("tls", "a.example.com")]).plan();
+    let plan =
+        objects_with_services([class, (kind, object), tls_secret("tls", "a.example.com")]).plan();
     let ports: Vec<u16> = plan.config().listeners.keys().copied().collect();
     assert_eq!(ports, [8443, 9443]);
 }
 
 #[test]
-fn names_in_endpoint_slices_are_no_addresses() {
-    let [service, (kind, mut slice)] = service("local", "127.0.0.1");
+fn fqdn_endpoint_slices_give_no_endpoints() {
+    let [service, (kind, mut slice)] = service_with_slice("local", "127.0.0.1");
     // The API refuses loopback and link-local addresses only in IPv4 and IPv6 slices.
     slice["addressType"] = "FQDN".into();
-    let web = route("r", &[], &json!([{"backendRefs": to("local")}]));
-    let all = gateway(&http_listener()).into_iter();
-    let plan = objects(all.chain([service, (kind, slice), ("HTTPRoute", web)])).plan();
+    let web = route("r", &[], &json!([{"backendRefs": backend_refs("local")}]));
+    let all = class_and_gateway(&http_listener()).into_iter();
+    let plan =
+        objects_with_services(all.chain([service, (kind, slice), ("HTTPRoute", web)])).plan();
     assert_eq!(plan.config().backends["shop/local:80"].endpoints, []);
 }
 
 #[test]
-fn routes_cannot_set_the_length_of_messages() {
+fn routes_cannot_set_content_length_or_transfer_encoding() {
     for (kind, field, name) in [
         (
             "RequestHeaderModifier",
@@ -91,17 +97,17 @@ fn routes_cannot_set_the_length_of_messages() {
         let web = route(
             "r",
             &[],
-            &json!([{"filters": filters, "backendRefs": to("a")}]),
+            &json!([{"filters": filters, "backendRefs": backend_refs("a")}]),
         );
-        let objects = objects(
-            gateway(&http_listener())
+        let objects = objects_with_services(
+            class_and_gateway(&http_listener())
                 .into_iter()
                 .chain([("HTTPRoute", web)]),
         );
         let plan = objects.plan();
-        let reasons = reasons(&plan, &objects, RouteKind::Http, "r");
+        let reasons = condition_reasons(&plan, &objects, RouteKind::Http, "r");
         assert_eq!(reasons, "UnsupportedValue ResolvedRefs");
-        assert_eq!(outcome(plan.config(), "GET http://x/"), "404");
+        assert_eq!(simulate_request(plan.config(), "GET http://x/"), "404");
     }
 }
 
@@ -111,10 +117,10 @@ fn the_timeouts_of_a_rule_replace_the_default_for_backends() {
         let web = route(
             "r",
             &[],
-            &json!([{"timeouts": timeouts, "backendRefs": to("a")}]),
+            &json!([{"timeouts": timeouts, "backendRefs": backend_refs("a")}]),
         );
-        let plan = objects(
-            gateway(&http_listener())
+        let plan = objects_with_services(
+            class_and_gateway(&http_listener())
                 .into_iter()
                 .chain([("HTTPRoute", web)]),
         )
@@ -138,8 +144,9 @@ fn the_timeouts_of_a_rule_replace_the_default_for_backends() {
 fn an_invalid_backend_keeps_its_share_of_connections() {
     let backends = json!([{"name": "a", "port": 80}, {"name": "none", "port": 80, "weight": 4}]);
     let tcp = route("r", &[], &json!([{"backendRefs": backends}]));
-    let all = gateway(&json!([{"name": "tcp", "port": 5432, "protocol": "TCP"}])).into_iter();
-    let plan = objects(all.chain([("TCPRoute", tcp)])).plan();
+    let all =
+        class_and_gateway(&json!([{"name": "tcp", "port": 5432, "protocol": "TCP"}])).into_iter();
+    let plan = objects_with_services(all.chain([("TCPRoute", tcp)])).plan();
     let backends = plan.config().streams[&5432].iter();
     let backends: Vec<_> = backends.map(|b| (b.name.as_str(), b.weight)).collect();
     assert_eq!(backends, [("shop/a:80", 1), ("", 4)]);
@@ -147,10 +154,10 @@ fn an_invalid_backend_keeps_its_share_of_connections() {
 
 #[test]
 fn a_policy_with_other_subject_alternative_names_is_refused() {
-    let (_, secret) = certificate("ca", "a.internal");
+    let (_, secret) = tls_secret("ca", "a.internal");
     let secret = serde_json::from_value(secret).expect("a Secret");
     let data = json!({"ca.crt": crate::certificates::secret_text(&secret, "tls.crt")});
-    let objects = objects([(
+    let objects = objects_with_services([(
         "ConfigMap",
         json!({"metadata": {"name": "ca"}, "data": data}),
     )]);
@@ -163,7 +170,7 @@ fn a_policy_with_other_subject_alternative_names_is_refused() {
         let policy = json!({"metadata": {"namespace": "shop"}, "spec": {"validation": validation}});
         let policy = serde_json::from_value(policy).expect("a policy");
         assert_eq!(
-            backend_tls::read(&policy, &objects).is_ok(),
+            backend_tls::resolve_policy(&policy, &objects).is_ok(),
             is_accepted,
             "{name}"
         );

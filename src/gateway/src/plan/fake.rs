@@ -68,7 +68,7 @@ impl FakeObjects {
     }
 
     /// The changes that add all these objects to an empty plan.
-    pub(crate) fn changes(&self) -> BTreeSet<Change> {
+    pub(crate) fn initial_changes(&self) -> BTreeSet<Change> {
         let change = |(kind, name): &(&'static str, ObjectName)| match *kind {
             "Ingress" => Change::Ingress(name.clone()),
             "IngressClass" => Change::IngressClasses,
@@ -81,7 +81,7 @@ impl FakeObjects {
     /// The plan for these objects.
     pub(crate) fn plan(&self) -> GatewayPlan {
         let mut plan = GatewayPlan::new(options());
-        plan.update(&self.changes(), self, now());
+        plan.update(&self.initial_changes(), self, now());
         plan
     }
 }
@@ -103,7 +103,7 @@ impl Objects for FakeObjects {
         self.get(kind.name(), name)
     }
 
-    fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrantView>> {
+    fn reference_grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrantView>> {
         let mut all = self.all::<ReferenceGrantView>("ReferenceGrant");
         all.retain(|g| g.metadata.namespace == namespace);
         all
@@ -142,7 +142,7 @@ impl Objects for FakeObjects {
 
     fn endpoint_slices(&self, service: &ObjectName) -> Vec<Arc<EndpointSliceView>> {
         let all = self.all::<EndpointSliceView>("EndpointSlice").into_iter();
-        all.filter(|s| s.service().as_ref() == Some(service))
+        all.filter(|s| s.service_name().as_ref() == Some(service))
             .collect()
     }
 
@@ -169,7 +169,7 @@ pub(crate) fn options() -> PlanOptions {
 }
 
 /// A Service with the port 80, named `http`, and its slice with one endpoint.
-pub(crate) fn service(name: &str, ip: &str) -> [(&'static str, Value); 2] {
+pub(crate) fn service_with_slice(name: &str, ip: &str) -> [(&'static str, Value); 2] {
     let ports = json!([{"name": "http", "port": 80, "protocol": "TCP"}]);
     let labels = json!({"kubernetes.io/service-name": name});
     let slice = json!({
@@ -191,7 +191,7 @@ pub(crate) fn secret(name: &str, data: &[(&str, &str)]) -> (&'static str, Value)
 }
 
 /// A Secret with a new certificate for a hostname.
-pub(crate) fn certificate(name: &str, host: &str) -> (&'static str, Value) {
+pub(crate) fn tls_secret(name: &str, host: &str) -> (&'static str, Value) {
     let ca = Ca::create("test").expect("a CA");
     let identity = ca.issue(&Profile::server(host, &[host.to_owned()], &[]));
     let identity = identity.expect("a certificate");
@@ -205,7 +205,7 @@ pub(crate) fn certificate(name: &str, host: &str) -> (&'static str, Value) {
 }
 
 /// Describes what the proxy would do with a request of the form `GET http://HOST/PATH [HEADER=VALUE]...`.
-pub(crate) fn outcome(config: &GatewayConfig, request: &str) -> String {
+pub(crate) fn simulate_request(config: &GatewayConfig, request: &str) -> String {
     let mut words = request.split(' ');
     let (method, url) = (
         words.next().expect("a method"),
@@ -230,13 +230,13 @@ pub(crate) fn outcome(config: &GatewayConfig, request: &str) -> String {
         return "no host".to_owned();
     };
     let routes = virtual_host.routes.iter();
-    let mut routes = routes.filter(|r| takes(r, method, path, &headers));
+    let mut routes = routes.filter(|r| route_matches(r, method, path, &headers));
     routes
         .next()
         .map_or("404".to_owned(), |r| describe(r, path))
 }
 
-fn takes(route: &HttpRoute, method: &str, path: &str, headers: &[(&str, &str)]) -> bool {
+fn route_matches(route: &HttpRoute, method: &str, path: &str, headers: &[(&str, &str)]) -> bool {
     let m = &route.matches;
     let has_path = match &m.path {
         PathMatch::Exact(exact) => exact == path,
@@ -249,10 +249,12 @@ fn takes(route: &HttpRoute, method: &str, path: &str, headers: &[(&str, &str)]) 
             .is_match(path),
     };
     has_path
-        && m.method.as_deref().is_none_or(|wanted| wanted == method)
-        && m.headers.iter().all(|(name, wanted)| {
+        && m.method
+            .as_deref()
+            .is_none_or(|expected| expected == method)
+        && m.headers.iter().all(|(name, expected)| {
             let value = headers.iter().find(|(n, _)| n == name);
-            value.is_some_and(|(_, value)| match wanted {
+            value.is_some_and(|(_, value)| match expected {
                 ValueMatch::Exact(exact) => exact == value,
                 ValueMatch::Regex(pattern) => Regex::new(&format!("^(?:{pattern})$"))
                     .expect("it was checked")

@@ -6,14 +6,14 @@ use kontiki_api::object::text;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use serde_json::{Value, json};
 
-use super::fake::{FakeObjects, certificate, now, outcome, service};
+use super::fake::{FakeObjects, now, service_with_slice, simulate_request, tls_secret};
 use super::*;
 use crate::gateway_api::routes::RoutePlan;
 
-const OTHER: &str = "other";
+const OTHER_NAMESPACE: &str = "other";
 
 /// A GatewayClass that this gateway serves, and a Gateway with these listeners.
-pub(super) fn gateway(listeners: &Value) -> [(&'static str, Value); 2] {
+pub(super) fn class_and_gateway(listeners: &Value) -> [(&'static str, Value); 2] {
     let class = json!({"metadata": {"name": "kontiki"}, "spec": {"controllerName": GATEWAY_CONTROLLER_NAME}});
     let spec = json!({"gatewayClassName": "kontiki", "listeners": listeners});
     let metadata = json!({"name": "gw", "creationTimestamp": "2026-01-01T00:00:00Z"});
@@ -35,27 +35,33 @@ pub(super) fn route(name: &str, hostnames: &[&str], rules: &Value) -> Value {
     })
 }
 
-pub(super) fn to(service: &str) -> Value {
+pub(super) fn backend_refs(service: &str) -> Value {
     json!([{"name": service, "port": 80}])
 }
 
-pub(super) fn objects(all: impl IntoIterator<Item = (&'static str, Value)>) -> FakeObjects {
+pub(super) fn objects_with_services(
+    all: impl IntoIterator<Item = (&'static str, Value)>,
+) -> FakeObjects {
     let services = ["a", "b"]
         .into_iter()
-        .flat_map(|s| service(s, "10.244.0.5"));
+        .flat_map(|s| service_with_slice(s, "10.244.0.5"));
     FakeObjects::new(services.chain(all))
 }
 
 #[track_caller]
-fn check(objects: &FakeObjects, requests: &[(&str, &str)]) {
+fn assert_outcomes(objects: &FakeObjects, requests: &[(&str, &str)]) {
     let plan = objects.plan();
     for (request, expected) in requests {
-        assert_eq!(outcome(plan.config(), request), *expected, "{request}");
+        assert_eq!(
+            simulate_request(plan.config(), request),
+            *expected,
+            "{request}"
+        );
     }
 }
 
 /// The reasons of a route's conditions, such as `Accepted ResolvedRefs`.
-pub(super) fn reasons(
+pub(super) fn condition_reasons(
     plan: &GatewayPlan,
     objects: &FakeObjects,
     kind: RouteKind,
@@ -65,7 +71,7 @@ pub(super) fn reasons(
     let view = objects.route(kind, &name).expect("it exists");
     let none = RoutePlan::default();
     let route = plan.gateways().routes().get(&(kind, name)).unwrap_or(&none);
-    let parents = route.status(&view, now());
+    let parents = route.parent_statuses(&view, now());
     let conditions = parents
         .iter()
         .flat_map(|p| p["conditions"].as_array().into_iter().flatten());
@@ -77,22 +83,22 @@ pub(super) fn reasons(
 fn http_routes_match_in_the_order_of_the_specification() {
     let headers = json!([{"name": "Version", "value": "2"}]);
     let rules = json!([
-        {"matches": [{"path": {"type": "PathPrefix", "value": "/v1/"}}], "backendRefs": to("a")},
-        {"matches": [{"path": {"value": "/v1"}, "headers": headers}], "backendRefs": to("b")},
-        {"matches": [{"path": {"type": "Exact", "value": "/v1/x"}, "method": "POST"}], "backendRefs": to("b")},
-        {"matches": [{"path": {"type": "RegularExpression", "value": "/r[0-9]+"}}], "backendRefs": to("b")},
+        {"matches": [{"path": {"type": "PathPrefix", "value": "/v1/"}}], "backendRefs": backend_refs("a")},
+        {"matches": [{"path": {"value": "/v1"}, "headers": headers}], "backendRefs": backend_refs("b")},
+        {"matches": [{"path": {"type": "Exact", "value": "/v1/x"}, "method": "POST"}], "backendRefs": backend_refs("b")},
+        {"matches": [{"path": {"type": "RegularExpression", "value": "/r[0-9]+"}}], "backendRefs": backend_refs("b")},
         {"matches": [{"path": {"value": "/old"}}],
             "filters": [{"type": "RequestRedirect", "requestRedirect": {"scheme": "https", "path": {"replaceFullPath": "/new"}}}]},
         {"matches": [{"path": {"value": "/split"}}],
             "backendRefs": [{"name": "a", "port": 80, "weight": 9}, {"name": "b", "port": 80, "weight": 1}]},
     ]);
-    let wide = json!([{"backendRefs": to("b")}]);
-    let all = gateway(&http_listener()).into_iter().chain([
+    let wide = json!([{"backendRefs": backend_refs("b")}]);
+    let all = class_and_gateway(&http_listener()).into_iter().chain([
         ("HTTPRoute", route("narrow", &["www.example.com"], &rules)),
         ("HTTPRoute", route("wide", &["*.example.com"], &wide)),
     ]);
-    check(
-        &objects(all),
+    assert_outcomes(
+        &objects_with_services(all),
         &[
             ("GET http://www.example.com/v1", "shop/a:80"),
             ("GET http://www.example.com/v1 version=2", "shop/b:80"),
@@ -116,33 +122,50 @@ fn routes_attach_to_the_listeners_that_allow_them() {
         {"name": "tcp", "port": 5432, "protocol": "TCP"},
         {"name": "bad", "port": 80, "protocol": "TCP"},
     ]);
-    let rules = json!([{"backendRefs": to("a")}]);
-    let at = |mut route: Value, section: &str| {
+    let rules = json!([{"backendRefs": backend_refs("a")}]);
+    let with_section = |mut route: Value, section: &str| {
         route["spec"]["parentRefs"][0]["sectionName"] = section.into();
         route
     };
     let mut foreign = route("foreign", &[], &rules);
-    foreign["metadata"]["namespace"] = OTHER.into();
+    foreign["metadata"]["namespace"] = OTHER_NAMESPACE.into();
     foreign["spec"]["parentRefs"][0]["namespace"] = "shop".into();
     let missing = json!([{"backendRefs": [{"name": "none", "port": 80}]}]);
-    let mirrored = json!([{"filters": [{"type": "ExtensionRef"}], "backendRefs": to("a")}]);
-    let across = json!([{"backendRefs": [{"name": "a", "namespace": OTHER, "port": 80}]}]);
+    let unsupported_filter =
+        json!([{"filters": [{"type": "ExtensionRef"}], "backendRefs": backend_refs("a")}]);
+    let cross_namespace =
+        json!([{"backendRefs": [{"name": "a", "namespace": OTHER_NAMESPACE, "port": 80}]}]);
     let bucket = json!([{"backendRefs": [{"name": "a", "kind": "Bucket", "port": 80}]}]);
-    let all = gateway(&listeners).into_iter().chain([
+    let all = class_and_gateway(&listeners).into_iter().chain([
         ("HTTPRoute", route("good", &["a.example.com"], &rules)),
         ("HTTPRoute", route("hostname", &["a.example.org"], &rules)),
-        ("HTTPRoute", at(route("section", &[], &rules), "none")),
-        ("HTTPRoute", at(route("kind", &[], &rules), "grpc")),
+        (
+            "HTTPRoute",
+            with_section(route("section", &[], &rules), "none"),
+        ),
+        (
+            "HTTPRoute",
+            with_section(route("kind", &[], &rules), "grpc"),
+        ),
         ("HTTPRoute", foreign),
         ("HTTPRoute", route("missing", &["b.example.com"], &missing)),
-        ("HTTPRoute", route("filter", &["c.example.com"], &mirrored)),
-        ("HTTPRoute", route("across", &["d.example.com"], &across)),
+        (
+            "HTTPRoute",
+            route("filter", &["c.example.com"], &unsupported_filter),
+        ),
+        (
+            "HTTPRoute",
+            route("across", &["d.example.com"], &cross_namespace),
+        ),
         ("HTTPRoute", route("bucket", &["e.example.com"], &bucket)),
-        ("GRPCRoute", at(route("grpc", &[], &rules), "grpc")),
-        ("TCPRoute", at(route("tcp", &[], &rules), "tcp")),
-        ("TCPRoute", at(route("bad", &[], &rules), "bad")),
+        (
+            "GRPCRoute",
+            with_section(route("grpc", &[], &rules), "grpc"),
+        ),
+        ("TCPRoute", with_section(route("tcp", &[], &rules), "tcp")),
+        ("TCPRoute", with_section(route("bad", &[], &rules), "bad")),
     ]);
-    let objects = objects(all);
+    let objects = objects_with_services(all);
     let plan = objects.plan();
     for (kind, name, expected) in [
         (RouteKind::Http, "good", "Accepted ResolvedRefs"),
@@ -164,7 +187,11 @@ fn routes_attach_to_the_listeners_that_allow_them() {
         (RouteKind::Grpc, "grpc", "Accepted ResolvedRefs"),
         (RouteKind::Tcp, "tcp", "Accepted ResolvedRefs"),
     ] {
-        assert_eq!(reasons(&plan, &objects, kind, name), expected, "{name}");
+        assert_eq!(
+            condition_reasons(&plan, &objects, kind, name),
+            expected,
+            "{name}"
+        );
     }
     let config = plan.config();
     assert_eq!(
@@ -178,35 +205,39 @@ fn routes_attach_to_the_listeners_that_allow_them() {
         ("GET http://c.example.com/", "404"),
         ("GET http://a.example.org/", "no host"),
     ] {
-        assert_eq!(outcome(config, request), expected, "{request}");
+        assert_eq!(simulate_request(config, request), expected, "{request}");
     }
 }
 
 #[test]
 fn grants_allow_references_to_other_namespaces() {
-    let rules = json!([{"backendRefs": [{"name": "s", "namespace": OTHER, "port": 80}]}]);
-    let all = gateway(&http_listener()).into_iter();
-    let mut objects = objects(all.chain([("HTTPRoute", route("r", &[], &rules))]));
-    for (kind, mut object) in service("s", "10.244.0.7") {
-        object["metadata"]["namespace"] = OTHER.into();
+    let rules = json!([{"backendRefs": [{"name": "s", "namespace": OTHER_NAMESPACE, "port": 80}]}]);
+    let all = class_and_gateway(&http_listener()).into_iter();
+    let mut objects = objects_with_services(all.chain([("HTTPRoute", route("r", &[], &rules))]));
+    for (kind, mut object) in service_with_slice("s", "10.244.0.7") {
+        object["metadata"]["namespace"] = OTHER_NAMESPACE.into();
         objects.put(kind, object);
     }
     let mut plan = objects.plan();
-    assert_eq!(outcome(plan.config(), "GET http://x/"), "500");
+    assert_eq!(simulate_request(plan.config(), "GET http://x/"), "500");
     let grant = |from: &str| {
         let from =
             json!([{"group": "gateway.networking.k8s.io", "kind": "HTTPRoute", "namespace": from}]);
         let spec = json!({"from": from, "to": [{"group": "", "kind": "Service"}]});
         (
             "ReferenceGrant",
-            json!({"metadata": {"name": "g", "namespace": OTHER}, "spec": spec}),
+            json!({"metadata": {"name": "g", "namespace": OTHER_NAMESPACE}, "spec": spec}),
         )
     };
     for (from, expected) in [("bank", "500"), ("shop", "other/s:80")] {
         let (kind, object) = grant(from);
         objects.put(kind, object);
         plan.update(&[Change::Gateways].into(), &objects, now());
-        assert_eq!(outcome(plan.config(), "GET http://x/"), expected, "{from}");
+        assert_eq!(
+            simulate_request(plan.config(), "GET http://x/"),
+            expected,
+            "{from}"
+        );
     }
 }
 
@@ -218,13 +249,13 @@ fn certificates_of_listeners_serve_the_hostnames_of_their_routes() {
         {"name": "none", "port": 443, "protocol": "HTTPS", "hostname": "example.org", "tls": tls("none")},
         {"name": "through", "port": 443, "protocol": "TLS", "hostname": "db.example.com", "tls": {"mode": "Passthrough"}},
     ]);
-    let rules = json!([{"backendRefs": to("a")}]);
-    let all = gateway(&listeners).into_iter().chain([
-        certificate("good", "*.example.com"),
+    let rules = json!([{"backendRefs": backend_refs("a")}]);
+    let all = class_and_gateway(&listeners).into_iter().chain([
+        tls_secret("good", "*.example.com"),
         ("HTTPRoute", route("web", &["www.example.com"], &rules)),
         ("TLSRoute", route("db", &["db.example.com"], &rules)),
     ]);
-    let plan = objects(all).plan();
+    let plan = objects_with_services(all).plan();
     let hosts = &plan.config().hosts;
     let tls = |hostname: &str| {
         let hostname = hostname.to_owned();
@@ -253,8 +284,8 @@ fn certificates_of_listeners_serve_the_hostnames_of_their_routes() {
 }
 
 #[test]
-fn policies_protect_the_connections_to_backends() {
-    let (_, secret) = certificate("ca", "a.internal");
+fn a_backend_tls_policy_enables_verified_tls_once_its_ca_exists() {
+    let (_, secret) = tls_secret("ca", "a.internal");
     let ca = crate::certificates::secret_text(
         &serde_json::from_value(secret).expect("a Secret"),
         "tls.crt",
@@ -262,15 +293,15 @@ fn policies_protect_the_connections_to_backends() {
     let validation = json!({"hostname": "a.internal", "caCertificateRefs": [{"kind": "ConfigMap", "name": "ca"}]});
     let targets = json!([{"kind": "Service", "name": "a"}]);
     let spec = json!({"targetRefs": targets, "validation": validation});
-    let rules = json!([{"backendRefs": to("a")}]);
-    let all = gateway(&http_listener()).into_iter().chain([
+    let rules = json!([{"backendRefs": backend_refs("a")}]);
+    let all = class_and_gateway(&http_listener()).into_iter().chain([
         ("HTTPRoute", route("r", &[], &rules)),
         (
             "BackendTLSPolicy",
             json!({"metadata": {"name": "p"}, "spec": spec}),
         ),
     ]);
-    let mut objects = objects(all);
+    let mut objects = objects_with_services(all);
     let mut plan = objects.plan();
     let backend = |plan: &GatewayPlan| plan.config().backends["shop/a:80"].clone();
     // While the policy's CA is missing, no request may reach the backend.

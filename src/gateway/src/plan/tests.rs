@@ -4,15 +4,17 @@
 
 use serde_json::{Value, json};
 
-use super::fake::{FakeObjects, certificate, now, options, outcome, secret, service};
+use super::fake::{
+    FakeObjects, now, options, secret, service_with_slice, simulate_request, tls_secret,
+};
 use super::*;
 use crate::views::NGINX_PREFIX as PREFIX;
 
 /// An Ingress with ingress-nginx annotations and rules such as `host/path=service`. A `!` before the path makes it an exact match.
 fn ingress(name: &str, annotations: &[(&str, &str)], rules: &[&str]) -> (&'static str, Value) {
     let rules = rules.iter().map(|rule| {
-        let (at, service) = rule.split_once('=').expect("host/path=service");
-        let (host, path) = at.split_at(at.find(['/', '!']).expect("a path"));
+        let (host_and_path, service) = rule.split_once('=').expect("host/path=service");
+        let (host, path) = host_and_path.split_at(host_and_path.find(['/', '!']).expect("a path"));
         let kind = if path.starts_with('!') {
             "Exact"
         } else {
@@ -43,17 +45,21 @@ fn with_tls(
     ingress
 }
 
-fn problems(objects: &FakeObjects, ingress: &str) -> Vec<&'static str> {
+fn problem_reasons(objects: &FakeObjects, ingress: &str) -> Vec<&'static str> {
     let name = ObjectName::new("shop", ingress);
     let all = objects.plan().problems(&name, objects);
     all.iter().map(|p| p.reason).collect()
 }
 
 #[track_caller]
-fn check(objects: &FakeObjects, requests: &[(&str, &str)]) {
+fn assert_outcomes(objects: &FakeObjects, requests: &[(&str, &str)]) {
     let plan = objects.plan();
     for (request, expected) in requests {
-        assert_eq!(outcome(plan.config(), request), *expected, "{request}");
+        assert_eq!(
+            simulate_request(plan.config(), request),
+            *expected,
+            "{request}"
+        );
     }
 }
 
@@ -67,7 +73,7 @@ fn paths_and_hosts_match_as_kubernetes_documents_it() {
         "*.example.com/=wildcard",
         "b.example.com/foo=foo",
     ];
-    check(
+    assert_outcomes(
         &FakeObjects::new([ingress("web", &[], &rules)]),
         &[
             ("GET http://a.example.com/", "shop/root:80"),
@@ -188,21 +194,25 @@ fn annotations_of_ingress_nginx_have_their_effect() {
             "shop/s:80+cookie=route",
         ),
     ];
-    for (annotations, at, path, expected) in cases {
-        let (kind, object) = ingress("web", annotations, &[&format!("a.example.com{at}=s")]);
+    for (annotations, rule_path, path, expected) in cases {
+        let (kind, object) = ingress(
+            "web",
+            annotations,
+            &[&format!("a.example.com{rule_path}=s")],
+        );
         objects.put(kind, object);
         let plan = objects.plan();
         let request = format!("GET http://a.example.com{path}");
         assert_eq!(
-            outcome(plan.config(), &request),
+            simulate_request(plan.config(), &request),
             expected,
-            "{annotations:?} {at} {path}"
+            "{annotations:?} {rule_path} {path}"
         );
     }
 }
 
 #[test]
-fn canaries_take_a_part_of_the_requests() {
+fn canaries_receive_a_part_of_the_requests() {
     let canary = |conditions: &[(&str, &str)]| {
         let annotations = [&[("canary", "true")], conditions].concat();
         FakeObjects::new([
@@ -210,14 +220,14 @@ fn canaries_take_a_part_of_the_requests() {
             ingress("canary", &annotations, &["a.example.com/=new"]),
         ])
     };
-    check(
+    assert_outcomes(
         &canary(&[("canary-weight", "10")]),
         &[(
             "GET http://a.example.com/",
             "shop/main:80*90 shop/new:80*10",
         )],
     );
-    check(
+    assert_outcomes(
         &canary(&[("canary-by-header", "X-New"), ("canary-by-cookie", "new")]),
         &[
             ("GET http://a.example.com/", "shop/main:80"),
@@ -231,9 +241,9 @@ fn canaries_take_a_part_of_the_requests() {
     );
     let alone = [("canary", "true")];
     let objects = FakeObjects::new([ingress("canary", &alone, &["a.example.com/=new"])]);
-    check(&objects, &[("GET http://a.example.com/", "404")]);
+    assert_outcomes(&objects, &[("GET http://a.example.com/", "404")]);
     assert_eq!(
-        problems(&objects, "canary"),
+        problem_reasons(&objects, "canary"),
         ["CanaryWithoutRoute", "ServiceNotFound"]
     );
 }
@@ -244,7 +254,7 @@ fn default_backends_get_what_no_path_matches() {
     let mut own = ingress("web", &[], &["a.example.com/x=s"]);
     own.1["spec"]["defaultBackend"] = backend("own");
     let all = json!({"metadata": {"name": "all"}, "spec": {"defaultBackend": backend("all")}});
-    check(
+    assert_outcomes(
         &FakeObjects::new([
             own,
             ingress("other", &[], &["b.example.com/x=s"]),
@@ -262,8 +272,8 @@ fn default_backends_get_what_no_path_matches() {
 #[test]
 fn hosts_with_a_certificate_are_redirected_to_https() {
     let objects = FakeObjects::new([
-        certificate("good", "*.example.com"),
-        certificate("other", "example.org"),
+        tls_secret("good", "*.example.com"),
+        tls_secret("other", "example.org"),
         with_tls(
             ingress("good", &[], &["a.example.com/=s"]),
             &["a.example.com"],
@@ -289,7 +299,7 @@ fn hosts_with_a_certificate_are_redirected_to_https() {
             "good",
         ),
     ]);
-    check(
+    assert_outcomes(
         &objects,
         &[
             ("GET http://a.example.com/x", "308 https://*/x"),
@@ -321,7 +331,7 @@ fn hosts_with_a_certificate_are_redirected_to_https() {
         ["own", "none", "default"]
     );
     assert_eq!(
-        problems(&objects, "other"),
+        problem_reasons(&objects, "other"),
         ["InvalidCertificate", "ServiceNotFound"]
     );
 }
@@ -338,27 +348,27 @@ fn mistakes_are_reported_and_the_oldest_ingress_wins() {
     let resource = json!({"resource": {"kind": "Bucket", "name": "b"}});
     let bucket = json!({"metadata": {"name": "bucket"}, "spec": {"defaultBackend": resource}});
     let foreign = json!({"metadata": {"name": "foreign"}, "spec": {"ingressClassName": "nginx", "defaultBackend": resource}});
-    let objects = service("old", "10.244.0.5").into_iter();
+    let objects = service_with_slice("old", "10.244.0.5").into_iter();
     let objects = objects.chain([newer, older, ("Ingress", bucket), ("Ingress", foreign)]);
     let objects = FakeObjects::new(objects);
-    check(
+    assert_outcomes(
         &objects,
         &[
             ("GET http://a.example.com/", "shop/old:80"),
             ("GET http://b.example.com/", "503"),
         ],
     );
-    assert_eq!(problems(&objects, "older"), ["InvalidHostname"]);
+    assert_eq!(problem_reasons(&objects, "older"), ["InvalidHostname"]);
     let newer_problems = ["Conflict", "ServiceNotFound", "UnsupportedAnnotation"];
-    assert_eq!(problems(&objects, "a-newer"), newer_problems);
-    assert_eq!(problems(&objects, "bucket"), ["UnsupportedBackend"]);
-    assert_eq!(problems(&objects, "foreign"), [""; 0]);
+    assert_eq!(problem_reasons(&objects, "a-newer"), newer_problems);
+    assert_eq!(problem_reasons(&objects, "bucket"), ["UnsupportedBackend"]);
+    assert_eq!(problem_reasons(&objects, "foreign"), [""; 0]);
 }
 
 /// Incremental updates produce the same configuration as a plan built from all objects at once.
 #[test]
 fn a_change_recomputes_what_depends_on_it() {
-    let mut objects = FakeObjects::new(service("s", "10.244.0.5"));
+    let mut objects = FakeObjects::new(service_with_slice("s", "10.244.0.5"));
     let mut plan = objects.plan();
     assert!(plan.config().listeners.is_empty());
     let all = json!({"metadata": {"name": "all"}, "spec": {"defaultBackend": {"service": {"name": "s", "port": {"name": "http"}}}}});
@@ -370,12 +380,12 @@ fn a_change_recomputes_what_depends_on_it() {
     let steps = [
         ingress("a", &[], &["a.example.com/=s"]),
         tls,
-        certificate("tls", "a.example.com"),
+        tls_secret("tls", "a.example.com"),
         ingress("b", &[], &["a.example.com/x=t", "c.example.com/=s"]),
         ("Ingress", all),
-        service("t", "10.244.0.6")[0].clone(),
-        service("t", "10.244.0.6")[1].clone(),
-        service("s", "10.244.0.7")[1].clone(),
+        service_with_slice("t", "10.244.0.6")[0].clone(),
+        service_with_slice("t", "10.244.0.6")[1].clone(),
+        service_with_slice("s", "10.244.0.7")[1].clone(),
     ];
     for (kind, object) in steps {
         let name = objects.put(kind, object);
@@ -409,13 +419,13 @@ fn ten_thousand_hostnames_are_served() {
         (0..10_000).map(|i| ingress(&format!("i{i}"), &[], &[&format!("h{i}.example.com/=s")]));
     let mut objects = FakeObjects::new(routes);
     let mut plan = GatewayPlan::new(options());
-    plan.update(&objects.changes(), &objects, now());
+    plan.update(&objects.initial_changes(), &objects, now());
     assert_eq!(plan.config().hosts.len(), 20_002);
     let (kind, changed) = ingress("i7", &[], &["h7.example.com/=t"]);
     let name = objects.put(kind, changed);
     plan.update(&[Change::Ingress(name)].into(), &objects, now());
     assert_eq!(
-        outcome(plan.config(), "GET http://h7.example.com/"),
+        simulate_request(plan.config(), "GET http://h7.example.com/"),
         "shop/t:80"
     );
 }

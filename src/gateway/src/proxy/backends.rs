@@ -10,14 +10,14 @@ use parking_lot::{Mutex, RwLock};
 use rand::Rng;
 
 use super::connections::{Connector, Pool};
-use super::limits::FAILED_ENDPOINT_DELAY;
+use super::limits::FAILED_ENDPOINT_COOLDOWN;
 use super::uptime::uptime_ms;
 use crate::config::{Affinity, Backend, WeightedBackend};
 
 /// All backends by name.
 #[derive(Debug, Default)]
 pub(crate) struct Backends {
-    slots: Mutex<HashMap<String, Arc<SharedBackend>>>,
+    by_name: Mutex<HashMap<String, Arc<SharedBackend>>>,
 }
 
 /// A named backend, whose endpoints can be replaced at any time. It has none until they are configured.
@@ -42,7 +42,7 @@ pub(crate) struct Endpoint {
     /// The affinity cookie value that identifies this endpoint. It is the same on all nodes.
     pub(crate) cookie_value: String,
     pub(crate) pool: Pool,
-    active: AtomicUsize,
+    in_flight: AtomicUsize,
     /// The time of the last connection failure, in milliseconds of process uptime plus one; 0 if connections succeed.
     failed_at: AtomicU64,
 }
@@ -53,14 +53,14 @@ pub(crate) struct InFlightGuard(pub(crate) Arc<Endpoint>);
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.0.active.fetch_sub(1, Ordering::Relaxed);
+        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Backends {
     /// The backend of this name; it is created without endpoints if it is not configured yet.
     pub(crate) fn get_or_create(&self, name: &str) -> Arc<SharedBackend> {
-        let mut slots = self.slots.lock();
+        let mut slots = self.by_name.lock();
         if let Some(shared_backend) = slots.get(name) {
             return shared_backend.clone();
         }
@@ -79,7 +79,7 @@ impl Backends {
 
     /// Removes backends that have neither routes nor endpoints, and closes idle connections.
     pub(crate) fn remove_unused(&self) {
-        let mut slots = self.slots.lock();
+        let mut slots = self.by_name.lock();
         slots.retain(|_, shared_backend| {
             Arc::strong_count(shared_backend) > 1
                 || !shared_backend.current.read().endpoints.is_empty()
@@ -100,20 +100,20 @@ impl SharedBackend {
 
 impl EndpointSet {
     fn new(name: &str, backend: &Backend, old: &EndpointSet) -> EndpointSet {
-        let is_same = old.connector.protocol == backend.protocol;
-        let connector = if is_same {
+        let has_same_protocol = old.connector.protocol == backend.protocol;
+        let connector = if has_same_protocol {
             old.connector.clone()
         } else {
             Arc::new(Connector::new(name, &backend.protocol))
         };
-        let known: HashMap<SocketAddr, &Arc<Endpoint>> = old
+        let reusable: HashMap<SocketAddr, &Arc<Endpoint>> = old
             .endpoints
             .iter()
-            .filter(|_| is_same)
+            .filter(|_| has_same_protocol)
             .map(|e| (e.address, e))
             .collect();
         let endpoint = |address: &SocketAddr| {
-            known
+            reusable
                 .get(address)
                 .map_or_else(|| Arc::new(Endpoint::new(*address)), |e| (*e).clone())
         };
@@ -147,8 +147,8 @@ impl EndpointSet {
         } else {
             second
         };
-        if !tried.contains(&best.address) && !best.is_avoided() {
-            return Some(best.activate());
+        if !tried.contains(&best.address) && !best.has_failed_recently() {
+            return Some(best.begin_request());
         }
         let mut untried: Vec<&Arc<Endpoint>> = self
             .endpoints
@@ -158,13 +158,13 @@ impl EndpointSet {
         let healthy: Vec<&Arc<Endpoint>> = untried
             .iter()
             .copied()
-            .filter(|e| !e.is_avoided())
+            .filter(|e| !e.has_failed_recently())
             .collect();
         if !healthy.is_empty() {
             untried = healthy;
         }
         let chosen = untried.get(random.random_range(0..untried.len().max(1)))?;
-        Some(chosen.activate())
+        Some(chosen.begin_request())
     }
 
     /// The endpoint that the request's affinity cookie identifies.
@@ -178,7 +178,7 @@ impl EndpointSet {
             .filter_map(|p| p.trim().split_once('='));
         let (_, value) = pairs.find(|(n, _)| n == name)?;
         let endpoint = self.endpoints.iter().find(|e| e.cookie_value == value)?;
-        (!endpoint.is_avoided()).then(|| endpoint.activate())
+        (!endpoint.has_failed_recently()).then(|| endpoint.begin_request())
     }
 }
 
@@ -188,29 +188,33 @@ impl Endpoint {
             address,
             cookie_value: format!("{:016x}", fnv1a(address.to_string().as_bytes())),
             pool: Pool::default(),
-            active: AtomicUsize::new(0),
+            in_flight: AtomicUsize::new(0),
             failed_at: AtomicU64::new(0),
         }
     }
 
-    fn activate(self: &Arc<Endpoint>) -> InFlightGuard {
-        self.active.fetch_add(1, Ordering::Relaxed);
+    fn begin_request(self: &Arc<Endpoint>) -> InFlightGuard {
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
         InFlightGuard(self.clone())
     }
 
     fn load(&self) -> (bool, usize) {
-        (self.is_avoided(), self.active.load(Ordering::Relaxed))
+        (
+            self.has_failed_recently(),
+            self.in_flight.load(Ordering::Relaxed),
+        )
     }
 
     /// Whether a connection has failed recently. The clock is read only after a failure.
-    fn is_avoided(&self) -> bool {
+    fn has_failed_recently(&self) -> bool {
         let failed_at = self.failed_at.load(Ordering::Relaxed);
         failed_at > 0
-            && u128::from(uptime_ms().saturating_sub(failed_at)) < FAILED_ENDPOINT_DELAY.as_millis()
+            && u128::from(uptime_ms().saturating_sub(failed_at))
+                < FAILED_ENDPOINT_COOLDOWN.as_millis()
     }
 
     /// Records whether the endpoint accepts connections.
-    pub(crate) fn observe(&self, is_reachable: bool) {
+    pub(crate) fn record_reachability(&self, is_reachable: bool) {
         let failed_at = if is_reachable { 0 } else { uptime_ms() + 1 };
         if self.failed_at.load(Ordering::Relaxed) != failed_at {
             self.failed_at.store(failed_at, Ordering::Relaxed);
@@ -294,7 +298,7 @@ mod tests {
         let backends = Backends::default();
         backends.configure("web", Some(&backend(&[1, 2, 3])));
         let set = backends.get_or_create("web").endpoints();
-        set.endpoints[0].observe(false);
+        set.endpoints[0].record_reachability(false);
         let tried = [set.endpoints[1].address];
         for _ in 0..50 {
             assert_eq!(set.choose(&tried).expect("one is left").0.address.port(), 3);

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use ring::rand::SystemRandom;
 
-use super::limits::{BCRYPT_COST_MAX, KNOWN_PASSWORDS_MAX, PASSWORD_BYTES_MAX};
+use super::limits::{BCRYPT_COST_MAX, PASSWORD_BYTES_MAX, VERIFIED_PASSWORDS_MAX};
 
 /// The rounds of `$apr1$`.
 const MD5_ROUNDS: usize = 1000;
@@ -20,7 +20,7 @@ pub(crate) struct BasicAuth {
     pub(crate) realm: String,
     hashes: HashMap<String, String>,
     /// A cache of salted hashes of credentials that have been verified.
-    known: Mutex<HashSet<[u8; 32]>>,
+    verified_credentials: Mutex<HashSet<[u8; 32]>>,
     salt: [u8; 32],
 }
 
@@ -44,7 +44,7 @@ impl BasicAuth {
         BasicAuth {
             realm: realm.replace(['"', '\\'], ""),
             hashes: users.iter().filter_map(entry).collect(),
-            known: Mutex::default(),
+            verified_credentials: Mutex::default(),
             salt: salt.expect("the kernel gives random bytes").expose(),
         }
     }
@@ -72,16 +72,16 @@ impl BasicAuth {
         };
         let salted = digest(&SHA256, &[&self.salt, &*credentials].concat());
         let key: [u8; 32] = salted.as_ref().try_into().expect("SHA-256 has 32 bytes");
-        if self.known.lock().contains(&key) {
+        if self.verified_credentials.lock().contains(&key) {
             return true;
         }
-        let is_valid = kontiki_base::compute(|| verify(password, hash));
+        let is_valid = kontiki_base::run_cpu_bound(|| verify(password, hash));
         if is_valid {
-            let mut known = self.known.lock();
-            if known.len() >= KNOWN_PASSWORDS_MAX {
-                known.clear();
+            let mut verified = self.verified_credentials.lock();
+            if verified.len() >= VERIFIED_PASSWORDS_MAX {
+                verified.clear();
             }
-            known.insert(key);
+            verified.insert(key);
         }
         is_valid
     }
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hashes_of_htpasswd_are_known() {
+    fn all_htpasswd_hash_formats_are_verified() {
         for hash in [
             "$apr1$r31.....$HqJZimcKQFAMYayBlzkrA/",
             "{SHA}0DPiKuNIrrVmD8IUCuw1hQxNqZc=",
@@ -195,8 +195,8 @@ mod tests {
 
     #[test]
     fn expensive_hashes_are_not_computed() {
-        let days = "$2y$31$c4WoMPo3SXsafkva.HHa6uXQZWr7oboPiC2bT/r7q1BB8I2s0BRqC";
-        assert!(!verify("myPassword", days));
+        let cost_31 = "$2y$31$c4WoMPo3SXsafkva.HHa6uXQZWr7oboPiC2bT/r7q1BB8I2s0BRqC";
+        assert!(!verify("myPassword", cost_31));
         let long = "x".repeat(PASSWORD_BYTES_MAX + 1);
         assert!(!verify(
             &long,

@@ -35,7 +35,9 @@ pub(crate) enum BodyError {
 
 impl BodyError {
     /// Finds the client's body error among the causes of a backend connection error.
-    pub(crate) fn find<'e>(error: &'e (dyn std::error::Error + 'static)) -> Option<&'e BodyError> {
+    pub(crate) fn find_in_causes<'e>(
+        error: &'e (dyn std::error::Error + 'static),
+    ) -> Option<&'e BodyError> {
         let mut causes = std::iter::successors(Some(error), |e| e.source());
         causes.find_map(|e| e.downcast_ref())
     }
@@ -54,10 +56,10 @@ pub(crate) enum RequestBody {
 pub(crate) struct RequestStream {
     incoming: Incoming,
     /// How many more bytes the client may send.
-    allowed_bytes: u64,
+    remaining_bytes: u64,
     /// Clients must keep sending, except in HTTP/2 bodies of unknown length, which can be long-lived streams.
     has_idle_timeout: bool,
-    idle: Option<Pin<Box<Sleep>>>,
+    idle_timer: Option<Pin<Box<Sleep>>>,
     /// Ends a body without an idle timeout when the client does not read the response. For an HTTP/2 backend another task sends the body,
     /// which would keep the streams of both sides open.
     send_timeout: Option<oneshot::Receiver<()>>,
@@ -69,9 +71,9 @@ impl RequestStream {
     pub(crate) fn new(incoming: Incoming, bytes_max: u64, has_idle_timeout: bool) -> RequestStream {
         RequestStream {
             incoming,
-            allowed_bytes: bytes_max,
+            remaining_bytes: bytes_max,
             has_idle_timeout,
-            idle: None,
+            idle_timer: None,
             send_timeout: if has_idle_timeout {
                 None
             } else {
@@ -91,7 +93,7 @@ impl RequestStream {
             return Poll::Pending;
         }
         let idle = self
-            .idle
+            .idle_timer
             .get_or_insert_with(|| Box::pin(tokio::time::sleep(BODY_IDLE_TIMEOUT)));
         idle.as_mut().poll(cx).map(|()| BodyError::ClientIdle)
     }
@@ -117,13 +119,13 @@ impl Body for RequestStream {
         let Poll::Ready(frame) = Pin::new(&mut this.incoming).poll_frame(cx) else {
             return this.poll_idle(cx).map(|e| Some(Err(e)));
         };
-        this.idle = None;
+        this.idle_timer = None;
         this.last_chunk_ms.store(uptime_ms(), Ordering::Relaxed);
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
         {
-            match this.allowed_bytes.checked_sub(data.len() as u64) {
-                Some(remaining) => this.allowed_bytes = remaining,
+            match this.remaining_bytes.checked_sub(data.len() as u64) {
+                Some(remaining) => this.remaining_bytes = remaining,
                 None => return Poll::Ready(Some(Err(BodyError::TooLarge))),
             }
         }
@@ -148,7 +150,7 @@ impl Body for RequestBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match self.get_mut() {
-            RequestBody::Buffered(bytes) => Poll::Ready(take(bytes).map(Ok)),
+            RequestBody::Buffered(bytes) => Poll::Ready(take_frame(bytes).map(Ok)),
             RequestBody::Stream(stream) => Pin::new(stream).poll_frame(cx),
         }
     }
@@ -168,7 +170,7 @@ impl Body for RequestBody {
     }
 }
 
-fn take(bytes: &mut Bytes) -> Option<Frame<Bytes>> {
+fn take_frame(bytes: &mut Bytes) -> Option<Frame<Bytes>> {
     (!bytes.is_empty()).then(|| Frame::data(std::mem::take(bytes)))
 }
 
@@ -178,29 +180,29 @@ pub(crate) struct ResponseBody {
     content: Content,
     record: RequestRecord,
     /// Keeps an HTTP/2 connection from counting as idle; `None` with HTTP/1.1.
-    active: Option<ActiveRequest>,
+    active_request: Option<ActiveRequest>,
 }
 
 #[derive(Debug)]
 enum Content {
     Bytes(Bytes),
-    Forwarded(Forwarded),
+    Forwarded(ForwardedBody),
 }
 
 /// A body that an endpoint is sending.
 #[derive(Debug)]
-pub(crate) struct Forwarded {
+pub(crate) struct ForwardedBody {
     pub(crate) body: Incoming,
     /// The HTTP/1.1 connection, which returns to the pool after the body is complete.
     pub(crate) connection: Option<Box<Http1Connection>>,
     /// Counts the request as active on its HTTP/2 connection.
     pub(crate) http2_stream_guard: Option<Arc<()>>,
-    pub(crate) active: InFlightGuard,
+    pub(crate) in_flight: InFlightGuard,
     /// The deadline for the complete response.
     pub(crate) deadline: Option<Pin<Box<Sleep>>>,
 }
 
-impl Forwarded {
+impl ForwardedBody {
     /// Polls the next frame of the body. Also drives the connection.
     pub(crate) fn poll_frame(
         &mut self,
@@ -212,8 +214,8 @@ impl Forwarded {
             frame = Pin::new(&mut self.body).poll_frame(cx);
         }
         match &frame {
-            Poll::Ready(Some(Ok(_))) => self.release_at_end(),
-            Poll::Ready(None) => self.release(),
+            Poll::Ready(Some(Ok(_))) => self.release_connection_if_complete(),
+            Poll::Ready(None) => self.release_connection(),
             Poll::Ready(Some(Err(_))) => {}
             Poll::Pending => {
                 if self
@@ -228,15 +230,15 @@ impl Forwarded {
         frame.map_err(BodyError::Http)
     }
 
-    fn release_at_end(&mut self) {
+    fn release_connection_if_complete(&mut self) {
         if self.body.is_end_stream() {
-            self.release();
+            self.release_connection();
         }
     }
 
-    fn release(&mut self) {
+    fn release_connection(&mut self) {
         if let Some(connection) = self.connection.take() {
-            self.active.0.pool.return_to_pool(connection);
+            self.in_flight.0.pool.return_to_pool(connection);
         }
         self.http2_stream_guard = None;
     }
@@ -244,24 +246,24 @@ impl Forwarded {
 
 impl ResponseBody {
     /// Counts the request as active until the body is dropped.
-    pub(crate) fn keep_active(&mut self, request: Option<ActiveRequest>) {
-        self.active = request;
+    pub(crate) fn set_active_request(&mut self, request: Option<ActiveRequest>) {
+        self.active_request = request;
     }
 
     pub(crate) fn bytes(bytes: impl Into<Bytes>, record: RequestRecord) -> ResponseBody {
         ResponseBody {
             content: Content::Bytes(bytes.into()),
             record,
-            active: None,
+            active_request: None,
         }
     }
 
-    pub(crate) fn forwarded(mut forwarded: Forwarded, record: RequestRecord) -> ResponseBody {
-        forwarded.release_at_end();
+    pub(crate) fn forwarded(mut forwarded: ForwardedBody, record: RequestRecord) -> ResponseBody {
+        forwarded.release_connection_if_complete();
         ResponseBody {
             content: Content::Forwarded(forwarded),
             record,
-            active: None,
+            active_request: None,
         }
     }
 }
@@ -278,7 +280,7 @@ impl Body for ResponseBody {
         let frame = match &mut this.content {
             Content::Bytes(bytes) => {
                 this.record.add_bytes(bytes.len());
-                Poll::Ready(take(bytes).map(Ok))
+                Poll::Ready(take_frame(bytes).map(Ok))
             }
             Content::Forwarded(forwarded) => {
                 let frame = forwarded.poll_frame(cx);
@@ -289,7 +291,7 @@ impl Body for ResponseBody {
                 frame
             }
         };
-        if this.active.is_some() {
+        if this.active_request.is_some() {
             send_timeout::observe_response_poll(frame.is_ready());
         }
         frame

@@ -50,7 +50,7 @@ pub enum Change {
 pub fn difference(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Change> {
     let mut changes = Vec::new();
     let mut removed_backends = Vec::new();
-    changed(&old.backends, &new.backends, |name, backend| {
+    for_each_change(&old.backends, &new.backends, |name, backend| {
         let is_removed = backend.is_none();
         let change = Change::Backend {
             name: name.clone(),
@@ -63,13 +63,13 @@ pub fn difference(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Change> {
         }
         .push(change);
     });
-    changed(&old.streams, &new.streams, |port, backends| {
+    for_each_change(&old.streams, &new.streams, |port, backends| {
         changes.push(Change::Stream {
             port: *port,
             backends: backends.cloned(),
         });
     });
-    changed(&old.hosts, &new.hosts, |key, host| {
+    for_each_change(&old.hosts, &new.hosts, |key, host| {
         changes.push(Change::Host {
             key: key.clone(),
             host: host.cloned(),
@@ -79,7 +79,7 @@ pub fn difference(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Change> {
     changes
 }
 
-fn changed<K: Ord, V: PartialEq>(
+fn for_each_change<K: Ord, V: PartialEq>(
     old: &BTreeMap<K, V>,
     new: &BTreeMap<K, V>,
     mut on_change: impl FnMut(&K, Option<&V>),

@@ -20,8 +20,8 @@ pub(crate) struct Client {
     pub(crate) headers: ClientHeaders,
     /// Notified by each request while the process shuts down gracefully ("drains"), so that the connection closes after that request.
     pub(crate) request_received: Notify,
-    open: Gauge,
-    _slot: OwnedSemaphorePermit,
+    open_connections: Gauge,
+    _connection_permit: OwnedSemaphorePermit,
 }
 
 impl Client {
@@ -30,10 +30,10 @@ impl Client {
         is_trusted_proxy: bool,
         port: u16,
         is_tls: bool,
-        open: &Gauge,
-        slot: OwnedSemaphorePermit,
+        open_connections: &Gauge,
+        permit: OwnedSemaphorePermit,
     ) -> Arc<Client> {
-        open.inc();
+        open_connections.inc();
         Arc::new(Client {
             address,
             is_trusted_proxy,
@@ -41,14 +41,14 @@ impl Client {
             is_tls,
             headers: ClientHeaders::new(address, port, is_tls),
             request_received: Notify::new(),
-            open: open.clone(),
-            _slot: slot,
+            open_connections: open_connections.clone(),
+            _connection_permit: permit,
         })
     }
 }
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.open.dec();
+        self.open_connections.dec();
     }
 }

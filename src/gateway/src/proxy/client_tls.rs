@@ -28,7 +28,7 @@ impl ClientTls {
             None => tls::client_without_verification(alpn),
             Some(pem) => tls::client(pem, None, alpn),
         };
-        let http1 = http1.map_err(|e| kontiki_base::chain(&e))?;
+        let http1 = http1.map_err(|e| kontiki_base::error_chain(&e))?;
         let hostname = hostname
             .map(|h| ServerName::try_from(h.to_owned()).map_err(|e| format!("{h:?}: {e}")))
             .transpose()?;

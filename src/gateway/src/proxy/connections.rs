@@ -23,9 +23,9 @@ use tokio::task::coop::unconstrained;
 use super::body::RequestBody;
 use super::client_tls::ClientTls;
 use super::limits::{
-    BACKEND_HTTP2_CONNECTIONS_MAX, BACKEND_STREAMS, BACKEND_WINDOW_BYTES, BUFFER_BYTES_MAX,
-    CONNECT_TIMEOUT, HEAD_BYTES_MAX, IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT, PING_INTERVAL,
-    STREAM_BYTES_MAX,
+    BACKEND_HTTP2_CONNECTIONS_MAX, BACKEND_STREAMS_PER_CONNECTION, BACKEND_WINDOW_BYTES,
+    BUFFER_BYTES_MAX, CONNECT_TIMEOUT, HEAD_BYTES_MAX, IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT,
+    PING_INTERVAL, STREAM_BYTES_MAX,
 };
 use super::transport::{ReplayStream, Transport};
 use crate::config::BackendProtocol;
@@ -230,7 +230,7 @@ pub(crate) struct Pool {
     http1: Mutex<Vec<Box<Http1Connection>>>,
     http2: Mutex<Vec<Http2Connection>>,
     /// Requests that arrive while a connection is opened wait for it.
-    opening: tokio::sync::Mutex<()>,
+    http2_open_lock: tokio::sync::Mutex<()>,
 }
 
 impl Pool {
@@ -279,7 +279,7 @@ impl Pool {
         address: SocketAddr,
         tasks: &Tasks,
     ) -> Result<Http2Stream, ConnectError> {
-        if let Some(stream) = self.open_stream() {
+        if let Some(stream) = self.stream_on_existing_connection() {
             return Ok(stream);
         }
         // Boxed, so that the state of a handshake is not a part of the future of every request.
@@ -292,8 +292,8 @@ impl Pool {
         address: SocketAddr,
         tasks: &Tasks,
     ) -> Result<Http2Stream, ConnectError> {
-        let _opening = self.opening.lock().await;
-        if let Some(stream) = self.open_stream() {
+        let _opening = self.http2_open_lock.lock().await;
+        if let Some(stream) = self.stream_on_existing_connection() {
             return Ok(stream);
         }
         let with_http2 = true;
@@ -323,12 +323,13 @@ impl Pool {
         Ok(stream)
     }
 
-    fn open_stream(&self) -> Option<Http2Stream> {
+    fn stream_on_existing_connection(&self) -> Option<Http2Stream> {
         let mut open = self.http2.lock();
         open.retain(|c| !c.sender.is_closed());
         let can_open_more = open.len() < BACKEND_HTTP2_CONNECTIONS_MAX;
         let connection = open.iter().min_by_key(|c| Arc::strong_count(&c.requests))?;
-        if can_open_more && Arc::strong_count(&connection.requests) > BACKEND_STREAMS {
+        if can_open_more && Arc::strong_count(&connection.requests) > BACKEND_STREAMS_PER_CONNECTION
+        {
             return None;
         }
         Some(Http2Stream {

@@ -68,9 +68,9 @@ pub(crate) fn send(
 #[derive(Debug)]
 pub(crate) struct Receiver {
     connection: UnixStream,
-    read: BytesMut,
+    buffer: BytesMut,
     /// The length of the prefix of `read` that is known to contain no newline.
-    searched: usize,
+    searched_bytes: usize,
     sockets: VecDeque<OwnedFd>,
 }
 
@@ -78,8 +78,8 @@ impl Receiver {
     pub(crate) fn new(connection: UnixStream) -> Receiver {
         Receiver {
             connection,
-            read: BytesMut::new(),
-            searched: 0,
+            buffer: BytesMut::new(),
+            searched_bytes: 0,
             sockets: VecDeque::new(),
         }
     }
@@ -87,15 +87,17 @@ impl Receiver {
     /// The next message; `None` after the agent has closed the connection.
     pub(crate) fn next(&mut self) -> Result<Option<Message>> {
         loop {
-            let end = self.read[self.searched..].iter().position(|b| *b == b'\n');
+            let end = self.buffer[self.searched_bytes..]
+                .iter()
+                .position(|b| *b == b'\n');
             if let Some(end) = end {
-                let line = self.read.split_to(self.searched + end);
-                self.read.advance(1);
-                self.searched = 0;
+                let line = self.buffer.split_to(self.searched_bytes + end);
+                self.buffer.advance(1);
+                self.searched_bytes = 0;
                 return Ok(Some(serde_json::from_slice(&line)?));
             }
-            self.searched = self.read.len();
-            if self.searched > LINE_BYTES_MAX {
+            self.searched_bytes = self.buffer.len();
+            if self.searched_bytes > LINE_BYTES_MAX {
                 return Err(Error::new(ErrorKind::InvalidData, "a line is too long"));
             }
             if self.receive()? == 0 {
@@ -110,12 +112,12 @@ impl Receiver {
     }
 
     fn receive(&mut self) -> Result<usize> {
-        let filled = self.read.len();
-        self.read.resize(filled + READ_BYTES, 0);
+        let filled = self.buffer.len();
+        self.buffer.resize(filled + READ_BYTES, 0);
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let received = loop {
-            let mut parts = [IoSliceMut::new(&mut self.read[filled..])];
+            let mut parts = [IoSliceMut::new(&mut self.buffer[filled..])];
             match recvmsg(
                 &self.connection,
                 &mut parts,
@@ -127,7 +129,7 @@ impl Receiver {
             }
         };
         let count = received.as_ref().map_or(0, |r| r.bytes);
-        self.read.truncate(filled + count);
+        self.buffer.truncate(filled + count);
         received?;
         for message in ancillary.drain() {
             if let RecvAncillaryMessage::ScmRights(sockets) = message {
@@ -138,7 +140,7 @@ impl Receiver {
     }
 
     /// Confirms that the changes are active.
-    pub(crate) fn confirm(&mut self) -> Result<()> {
+    pub(crate) fn confirm_commit(&mut self) -> Result<()> {
         self.connection.write_all(b"\n")
     }
 }

@@ -10,7 +10,7 @@ use kontiki_base::CancellationToken;
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
-use super::Shared;
+use super::ProxyState;
 use super::limits::{UDP_CLIENTS_MAX, UDP_IDLE_TIMEOUT};
 
 /// The longest datagram.
@@ -23,18 +23,18 @@ struct Session {
     endpoint: SocketAddr,
     last_used: Instant,
     /// Stops the task that forwards replies.
-    end: CancellationToken,
+    cancel: CancellationToken,
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.end.cancel();
+        self.cancel.cancel();
     }
 }
 
 /// Forwards the datagrams of a port until the port is closed.
 pub(crate) async fn serve(
-    shared: Arc<Shared>,
+    shared: Arc<ProxyState>,
     socket: UdpSocket,
     port: u16,
     closed: CancellationToken,
@@ -62,7 +62,7 @@ pub(crate) async fn serve(
             if sessions.len() >= UDP_CLIENTS_MAX {
                 continue;
             }
-            let Some(session) = open(&shared, &socket, port, client).await else {
+            let Some(session) = open_session(&shared, &socket, port, client).await else {
                 continue;
             };
             sessions.insert(client, session);
@@ -78,9 +78,9 @@ pub(crate) async fn serve(
 }
 
 /// The endpoints of all backends of a port.
-fn endpoint_addresses(shared: &Shared, port: u16) -> HashSet<SocketAddr> {
+fn endpoint_addresses(shared: &ProxyState, port: u16) -> HashSet<SocketAddr> {
     let mut addresses = HashSet::new();
-    if let Some(backends) = shared.streams.read().get(&port) {
+    if let Some(backends) = shared.stream_backends.read().get(&port) {
         for backend in backends.items() {
             addresses.extend(backend.endpoints().addresses());
         }
@@ -88,15 +88,15 @@ fn endpoint_addresses(shared: &Shared, port: u16) -> HashSet<SocketAddr> {
     addresses
 }
 
-async fn open(
-    shared: &Arc<Shared>,
+async fn open_session(
+    shared: &Arc<ProxyState>,
     listener: &Arc<UdpSocket>,
     port: u16,
     client: SocketAddr,
 ) -> Option<Session> {
-    let backend = shared.streams.read().get(&port)?.choose()?.clone();
-    let active = backend.endpoints().choose(&[])?;
-    let endpoint = active.0.address;
+    let backend = shared.stream_backends.read().get(&port)?.choose()?.clone();
+    let in_flight = backend.endpoints().choose(&[])?;
+    let endpoint = in_flight.0.address;
     let local_address: SocketAddr = if endpoint.is_ipv4() {
         ([0; 4], 0).into()
     } else {
@@ -108,16 +108,16 @@ async fn open(
         socket: socket.clone(),
         endpoint,
         last_used: Instant::now(),
-        end: CancellationToken::new(),
+        cancel: CancellationToken::new(),
     };
-    let (listener, end) = (listener.clone(), session.end.clone());
+    let (listener, cancel) = (listener.clone(), session.cancel.clone());
     shared.tasks.spawn_transient("UDP client", async move {
-        let _active = active;
+        let _in_flight = in_flight;
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
             let received = tokio::select! {
                 received = socket.recv(&mut buffer) => received,
-                () = end.cancelled() => return,
+                () = cancel.cancelled() => return,
             };
             // An error refers to a datagram that the endpoint rejected.
             if let Ok(length) = received {

@@ -45,7 +45,7 @@ enum Filter {
 
 /// A response that the proxy generates itself.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Answer {
+pub(crate) struct LocalResponse {
     pub(crate) status: StatusCode,
     /// The value of `Location`.
     pub(crate) location: Option<HeaderValue>,
@@ -53,9 +53,9 @@ pub(crate) struct Answer {
     pub(crate) authenticate: Option<HeaderValue>,
 }
 
-impl From<StatusCode> for Answer {
-    fn from(status: StatusCode) -> Answer {
-        Answer {
+impl From<StatusCode> for LocalResponse {
+    fn from(status: StatusCode) -> LocalResponse {
+        LocalResponse {
             status,
             location: None,
             authenticate: None,
@@ -69,9 +69,9 @@ pub(crate) struct FilteredRequest<'r> {
     pub(crate) head: Parts,
     pub(crate) client: &'r Client,
     /// The address of the client, which a trusted proxy can have reported.
-    pub(crate) address: IpAddr,
+    pub(crate) client_address: IpAddr,
     /// The URI as the client has sent it.
-    pub(crate) uri: &'r Uri,
+    pub(crate) original_uri: &'r Uri,
     /// The normalized path of the request.
     pub(crate) path: &'r str,
     /// The `Host` for the backend.
@@ -137,7 +137,7 @@ impl Filters {
         &self,
         request: &mut FilteredRequest<'_>,
         pattern: &PathPattern,
-    ) -> Result<(), Answer> {
+    ) -> Result<(), LocalResponse> {
         for filter in &self.request {
             filter.apply(request, pattern)?;
         }
@@ -157,12 +157,12 @@ impl Filter {
         &self,
         request: &mut FilteredRequest<'_>,
         pattern: &PathPattern,
-    ) -> Result<(), Answer> {
+    ) -> Result<(), LocalResponse> {
         match self {
             Filter::Respond(status) => return Err((*status).into()),
             Filter::Redirect(redirect, status) => {
                 let location = location(redirect, request, pattern);
-                return Err(Answer {
+                return Err(LocalResponse {
                     location: HeaderValue::from_str(&location).ok(),
                     ..(*status).into()
                 });
@@ -172,7 +172,7 @@ impl Filter {
                     request.host = hostname.clone();
                 }
                 if let Some(path) = path {
-                    let rewritten = rewritten(path, request, pattern);
+                    let rewritten = rewritten_path(path, request, pattern);
                     let path_and_query = PathAndQuery::try_from(rewritten)
                         .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR)?;
                     request.head.uri = Uri::from(path_and_query);
@@ -188,7 +188,10 @@ impl Filter {
                 }
             }
             Filter::AllowSources(ranges) => {
-                if !ranges.iter().any(|range| range.contains(&request.address)) {
+                if !ranges
+                    .iter()
+                    .any(|range| range.contains(&request.client_address))
+                {
                     return Err(StatusCode::FORBIDDEN.into());
                 }
             }
@@ -205,7 +208,7 @@ impl Filter {
             }
             Filter::BasicAuth(auth) => {
                 if !auth.allows(request.head.headers.get(http::header::AUTHORIZATION)) {
-                    return Err(Answer {
+                    return Err(LocalResponse {
                         authenticate: HeaderValue::from_str(&format!(
                             "Basic realm=\"{}\"",
                             auth.realm
@@ -221,7 +224,7 @@ impl Filter {
 }
 
 /// The new path, with the query of the request.
-fn rewritten(
+fn rewritten_path(
     rewrite: &PathRewrite,
     request: &FilteredRequest<'_>,
     pattern: &PathPattern,
@@ -231,7 +234,7 @@ fn rewritten(
         _ => None,
     };
     let mut path = path::rewrite(rewrite, request.path, pattern.prefix(), groups.as_ref());
-    if let Some(query) = request.uri.query() {
+    if let Some(query) = request.original_uri.query() {
         path.push(if path.contains('?') { '&' } else { '?' });
         path.push_str(query);
     }
@@ -257,9 +260,9 @@ fn location(redirect: &Redirect, request: &FilteredRequest<'_>, pattern: &PathPa
         .clone()
         .unwrap_or_else(|| hostname(request.host.to_str().unwrap_or_default()).into_owned());
     let path = match &redirect.path {
-        Some(path) => rewritten(path, request, pattern),
+        Some(path) => rewritten_path(path, request, pattern),
         None => request
-            .uri
+            .original_uri
             .path_and_query()
             .map_or("/", PathAndQuery::as_str)
             .to_owned(),

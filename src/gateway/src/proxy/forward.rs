@@ -17,14 +17,14 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
 use tokio::time::timeout;
 
-use super::Shared;
+use super::ProxyState;
 use super::backends::SharedBackend;
-use super::body::{BodyError, Forwarded, RequestBody, RequestStream, ResponseBody};
+use super::body::{BodyError, ForwardedBody, RequestBody, RequestStream, ResponseBody};
 use super::client::Client;
 use super::connections::Http1Connection;
-use super::filters::{Answer, FilteredRequest, Filters};
+use super::filters::{FilteredRequest, Filters, LocalResponse};
 use super::headers::{
-    ensure_request_id, host_of, hostname, remove_hop_by_hop, set_upgrade, upgrade,
+    ensure_request_id, host_of, hostname, remove_hop_by_hop, set_upgrade, upgrade_protocol,
 };
 use super::hosts::Route;
 use super::limits::{HALF_CLOSED_TIMEOUT, REPLAY_BYTES_MAX, RESPONSE_TIMEOUT};
@@ -44,10 +44,10 @@ struct Upgrade {
 
 /// A request that has matched a route.
 struct RoutedRequest<'r> {
-    shared: &'r Arc<Shared>,
+    shared: &'r Arc<ProxyState>,
     client: &'r Arc<Client>,
     /// The address of the client, which a trusted proxy can have reported.
-    address: IpAddr,
+    client_address: IpAddr,
     route: &'r Route,
     /// The host that the client requested.
     host: HeaderValue,
@@ -56,14 +56,15 @@ struct RoutedRequest<'r> {
 
 /// Handles a client's request.
 pub(crate) async fn respond(
-    shared: &Arc<Shared>,
+    shared: &Arc<ProxyState>,
     client: &Arc<Client>,
     mut request: Request<Incoming>,
 ) -> Response<ResponseBody> {
     if shared.is_draining.load(Ordering::Relaxed) {
         client.request_received.notify_one();
     }
-    let protocol = upgrade(request.headers()).filter(|_| request.version() == Version::HTTP_11);
+    let protocol =
+        upgrade_protocol(request.headers()).filter(|_| request.version() == Version::HTTP_11);
     let upgrade = protocol.map(|protocol| Upgrade {
         protocol,
         connection: hyper::upgrade::on(&mut request),
@@ -76,21 +77,21 @@ pub(crate) async fn respond(
     let address = if client.is_trusted_proxy {
         shared
             .trusted_proxies
-            .client_of(client.address, &head.headers)
+            .client_address(client.address, &head.headers)
     } else {
         client.address
     };
     let mut record = RequestRecord::new(&shared.stats, address, &head);
     let (host, route) = match find_route(shared, client, &head) {
         Ok(found) => found,
-        Err(status) => return answer(status.into(), None, record),
+        Err(status) => return local_response(status.into(), None, record),
     };
     record.set_host(&host);
     record.set_object_stats(&route.object_stats);
     let routed = RoutedRequest {
         shared,
         client,
-        address,
+        client_address: address,
         route: &route,
         host,
         upgrade,
@@ -108,7 +109,7 @@ pub(crate) async fn respond(
     };
     let (mut head, body) = match forwarded {
         Ok(response) => response.into_parts(),
-        Err(reply) => return answer(reply, Some(&route.filters), record),
+        Err(reply) => return local_response(reply, Some(&route.filters), record),
     };
     route.filters.apply_to_response(&mut head.headers);
     record.set_status(head.status);
@@ -124,7 +125,7 @@ pub(crate) async fn respond(
 
 /// Returns the host of a request, and the route that matches it.
 fn find_route(
-    shared: &Shared,
+    shared: &ProxyState,
     client: &Client,
     head: &Parts,
 ) -> Result<(HeaderValue, Arc<Route>), StatusCode> {
@@ -146,32 +147,32 @@ fn find_route(
         return Err(StatusCode::MISDIRECTED_REQUEST);
     }
     let route = virtual_host
-        .route(&normalize_for_match(head.uri.path()), head)
+        .find_route(&normalize_for_match(head.uri.path()), head)
         .ok_or(StatusCode::NOT_FOUND)?;
     Ok((host, route.clone()))
 }
 
 /// Builds a response that the proxy generates itself.
-fn answer(
-    answer: Answer,
+fn local_response(
+    local: LocalResponse,
     filters: Option<&Filters>,
     mut record: RequestRecord,
 ) -> Response<ResponseBody> {
-    record.set_status(answer.status);
+    record.set_status(local.status);
     let text = match filters {
-        None if answer.status == StatusCode::NOT_FOUND => NO_ROUTE_TEXT.to_owned(),
-        _ => format!("{}\n", answer.status),
+        None if local.status == StatusCode::NOT_FOUND => NO_ROUTE_TEXT.to_owned(),
+        _ => format!("{}\n", local.status),
     };
     let mut response = Response::new(ResponseBody::bytes(text, record));
-    *response.status_mut() = answer.status;
+    *response.status_mut() = local.status;
     let headers = response.headers_mut();
     headers.insert(
         CONTENT_TYPE,
         HeaderValue::from_static("text/plain; charset=utf-8"),
     );
     for (name, value) in [
-        (LOCATION, answer.location),
-        (WWW_AUTHENTICATE, answer.authenticate),
+        (LOCATION, local.location),
+        (WWW_AUTHENTICATE, local.authenticate),
     ] {
         if let Some(value) = value {
             headers.insert(name, value);
@@ -190,17 +191,21 @@ impl RoutedRequest<'_> {
         mut head: Parts,
         body: Incoming,
         record: &mut RequestRecord,
-    ) -> Result<Response<Option<Forwarded>>, Answer> {
+    ) -> Result<Response<Option<ForwardedBody>>, LocalResponse> {
         let (uri, is_http2) = (head.uri.clone(), head.version == Version::HTTP_2);
         head.extensions.clear();
         remove_hop_by_hop(&mut head.headers);
         head.headers.remove(EXPECT);
         if self.client.is_trusted_proxy {
+            self.client.headers.set_forwarded_headers_behind_proxy(
+                &mut head.headers,
+                &self.host,
+                self.client_address,
+            );
+        } else {
             self.client
                 .headers
-                .add_behind_proxy(&mut head.headers, &self.host, self.address);
-        } else {
-            self.client.headers.add_to(&mut head.headers, &self.host);
+                .set_forwarded_headers(&mut head.headers, &self.host);
         }
         record.set_request_id(ensure_request_id(&mut head.headers));
         let pattern = &self.route.pattern.path;
@@ -208,8 +213,8 @@ impl RoutedRequest<'_> {
         let mut request = FilteredRequest {
             head,
             client: self.client,
-            address: self.address,
-            uri: &uri,
+            client_address: self.client_address,
+            original_uri: &uri,
             path: &path,
             host: self.host.clone(),
             body_bytes_max: u64::MAX,
@@ -230,8 +235,8 @@ impl RoutedRequest<'_> {
             ..
         } = request;
 
-        let is_sent_again = self.route.retries > 0 || !mirrors.is_empty();
-        let body = read_body(body, body_bytes_max, is_http2, is_sent_again).await?;
+        let may_be_resent = self.route.retries > 0 || !mirrors.is_empty();
+        let body = read_body(body, body_bytes_max, is_http2, may_be_resent).await?;
         if let RequestBody::Buffered(bytes) = &body {
             for backend in mirrors {
                 self.mirror(backend, head.clone(), bytes.clone(), host.clone());
@@ -247,39 +252,42 @@ impl RoutedRequest<'_> {
         };
         let endpoints = target.backend.endpoints();
         let received = send(&endpoints, head, body, host, policy, &self.shared.tasks).await?;
-        record.set_endpoint(received.active.0.address);
+        record.set_endpoint(received.in_flight.0.address);
         let mut response = self.respond(received)?;
         target.filters.apply_to_response(response.headers_mut());
         Ok(response)
     }
 
-    fn respond(self, received: BackendResponse) -> Result<Response<Option<Forwarded>>, StatusCode> {
+    fn respond(
+        self,
+        received: BackendResponse,
+    ) -> Result<Response<Option<ForwardedBody>>, StatusCode> {
         let (mut head, body) = received.response.into_parts();
         head.version = Version::HTTP_11;
         head.extensions.clear();
-        let protocol = upgrade(&head.headers);
+        let protocol = upgrade_protocol(&head.headers);
         remove_hop_by_hop(&mut head.headers);
         if let Some(cookie) = received.cookie {
             head.headers.append(SET_COOKIE, cookie);
         }
         if head.status != StatusCode::SWITCHING_PROTOCOLS {
-            let forwarded = Forwarded {
+            let forwarded = ForwardedBody {
                 body,
                 connection: received.connection,
                 http2_stream_guard: received.http2_stream_guard,
-                active: received.active,
+                in_flight: received.in_flight,
                 deadline: None,
             };
             return Ok(Response::from_parts(head, Some(forwarded)));
         }
         let upgraded = received.connection.and_then(Http1Connection::into_upgraded);
-        let (Some(upgrade), Some(protocol), Some((read, backend))) =
+        let (Some(upgrade), Some(protocol), Some((read_ahead, backend))) =
             (self.upgrade, protocol, upgraded)
         else {
             return Err(StatusCode::BAD_GATEWAY);
         };
         set_upgrade(&mut head.headers, protocol);
-        let (client, active) = (self.client.clone(), received.active);
+        let (client, active) = (self.client.clone(), received.in_flight);
         self.shared
             .tasks
             .spawn_transient("upgraded connection", async move {
@@ -289,7 +297,7 @@ impl RoutedRequest<'_> {
                     return;
                 };
                 let mut connection = TokioIo::new(connection);
-                if connection.write_all(&read).await.is_ok() {
+                if connection.write_all(&read_ahead).await.is_ok() {
                     tunnel(connection, backend).await;
                 }
             });
@@ -298,14 +306,14 @@ impl RoutedRequest<'_> {
 
     /// Sends a copy of a request, and discards the response.
     fn mirror(&self, backend: Arc<SharedBackend>, head: Parts, body: Bytes, host: HeaderValue) {
-        let Ok(slot) = self.shared.mirrored.clone().try_acquire_owned() else {
+        let Ok(permit) = self.shared.mirror_permits.clone().try_acquire_owned() else {
             return;
         };
         let tasks = self.shared.tasks.clone();
         self.shared
             .tasks
             .spawn_transient("mirrored request", async move {
-                let _slot = slot;
+                let _permit = permit;
                 let copy = async {
                     let body = RequestBody::Buffered(body);
                     let sent = send(
@@ -318,11 +326,11 @@ impl RoutedRequest<'_> {
                     )
                     .await;
                     let Ok(received) = sent else { return };
-                    let mut response = Forwarded {
+                    let mut response = ForwardedBody {
                         body: received.response.into_body(),
                         connection: received.connection,
                         http2_stream_guard: received.http2_stream_guard,
-                        active: received.active,
+                        in_flight: received.in_flight,
                         deadline: None,
                     };
                     while let Some(Ok(_)) = poll_fn(|cx| response.poll_frame(cx)).await {}
@@ -357,7 +365,7 @@ async fn read_body(
     body: Incoming,
     bytes_max: u64,
     is_http2: bool,
-    is_sent_again: bool,
+    may_be_resent: bool,
 ) -> Result<RequestBody, StatusCode> {
     if body.is_end_stream() {
         return Ok(RequestBody::Buffered(Bytes::new()));
@@ -365,7 +373,7 @@ async fn read_body(
     let length = body.size_hint().exact();
     let is_short = length.is_some_and(|length| length <= REPLAY_BYTES_MAX);
     let stream = RequestStream::new(body, bytes_max, !is_http2 || length.is_some());
-    if !is_short || !is_sent_again {
+    if !is_short || !may_be_resent {
         return Ok(RequestBody::Stream(stream));
     }
     let read = stream.collect().await.map_err(|e| match e {

@@ -45,7 +45,7 @@ impl ClientHeaders {
     }
 
     /// Sets the headers that describe the client to backends. Values from the client are replaced, because they can be forged.
-    pub(crate) fn add_to(&self, headers: &mut HeaderMap, host: &HeaderValue) {
+    pub(crate) fn set_forwarded_headers(&self, headers: &mut HeaderMap, host: &HeaderValue) {
         headers.insert(FORWARDED_FOR, self.address.clone());
         headers.insert(REAL_IP, self.address.clone());
         headers.insert(FORWARDED_HOST, host.clone());
@@ -57,7 +57,7 @@ impl ClientHeaders {
 
     /// Sets the same headers for a request from a trusted proxy, which has reported the address `client`. The proxy's values for
     /// host, port and scheme are kept.
-    pub(crate) fn add_behind_proxy(
+    pub(crate) fn set_forwarded_headers_behind_proxy(
         &self,
         headers: &mut HeaderMap,
         host: &HeaderValue,
@@ -72,7 +72,7 @@ impl ClientHeaders {
             scheme: reported(FORWARDED_PROTO, &self.scheme),
         };
         let host = reported(FORWARDED_HOST, host);
-        original.add_to(headers, &host);
+        original.set_forwarded_headers(headers, &host);
     }
 }
 
@@ -151,7 +151,7 @@ fn offers_http(protocols: &HeaderValue) -> bool {
 
 /// The protocol that an HTTP/1.1 message upgrades to. Upgrades to HTTP/2 are ignored: requests in such a tunnel would bypass the routes
 /// and their filters.
-pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
+pub(crate) fn upgrade_protocol(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocol = headers.get(header::UPGRADE).filter(|v| !offers_http(v))?;
     let connection = headers
         .get_all(header::CONNECTION)
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hostnames_have_neither_port_nor_case() {
+    fn hostnames_are_lowercased_and_stripped_of_their_port() {
         for (host, expected) in [
             ("Shop.Example.com:8443", "shop.example.com"),
             ("a.b.", "a.b"),
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_of_the_connection_are_removed() {
+    fn hop_by_hop_headers_are_removed() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("connection", "x-secret, X-Forwarded-For"),
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn no_spelling_upgrades_to_http2() {
+    fn upgrades_to_http2_are_ignored_in_every_spelling() {
         for (protocols, is_upgraded) in [
             ("websocket", true),
             ("H2C", false),
@@ -313,7 +313,11 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             set_upgrade(&mut headers, HeaderValue::from_static(protocols));
-            assert_eq!(upgrade(&headers).is_some(), is_upgraded, "{protocols}");
+            assert_eq!(
+                upgrade_protocol(&headers).is_some(),
+                is_upgraded,
+                "{protocols}"
+            );
         }
     }
 }

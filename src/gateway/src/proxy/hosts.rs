@@ -25,7 +25,7 @@ struct PortHosts {
     exact: HashMap<String, Arc<Host>>,
     /// Wildcard hosts, by the domain after `*.`.
     wildcard: HashMap<String, Arc<Host>>,
-    any: Option<Arc<Host>>,
+    catch_all: Option<Arc<Host>>,
 }
 
 impl HostTable {
@@ -33,7 +33,7 @@ impl HostTable {
     pub(crate) fn set(&mut self, key: &HostKey, host: Option<Arc<Host>>) -> Option<Arc<Host>> {
         let port = self.ports.entry(key.port).or_default();
         let (hosts, name) = match key.hostname.strip_prefix("*.") {
-            _ if key.hostname.is_empty() => return std::mem::replace(&mut port.any, host),
+            _ if key.hostname.is_empty() => return std::mem::replace(&mut port.catch_all, host),
             Some(suffix) => (&mut port.wildcard, suffix),
             None => (&mut port.exact, key.hostname.as_str()),
         };
@@ -56,14 +56,14 @@ impl HostTable {
             }
             rest = suffix;
         }
-        port.any.as_ref()
+        port.catch_all.as_ref()
     }
 
     /// How TLS connections to a name are handled. Hosts without a certificate use the certificate of the port's catch-all host.
     pub(crate) fn tls(&self, port: u16, hostname: &str) -> Option<HostTls> {
         let host = self.find(port, hostname)?;
-        let any = || self.ports.get(&port)?.any.as_ref()?.tls.clone();
-        host.tls.clone().or_else(any)
+        let catch_all = || self.ports.get(&port)?.catch_all.as_ref()?.tls.clone();
+        host.tls.clone().or_else(catch_all)
     }
 }
 
@@ -84,7 +84,10 @@ impl Host {
         tls: &ServerTls,
     ) -> Host {
         Host {
-            tls: host.tls.as_ref().map(|mode| tls.host(key, mode, backends)),
+            tls: host
+                .tls
+                .as_ref()
+                .map(|mode| tls.host_tls(key, mode, backends)),
             routes: host
                 .routes
                 .iter()
@@ -95,7 +98,7 @@ impl Host {
     }
 
     /// The route for a request with this normalized path.
-    pub(crate) fn route(&self, path: &str, request: &Parts) -> Option<&Arc<Route>> {
+    pub(crate) fn find_route(&self, path: &str, request: &Parts) -> Option<&Arc<Route>> {
         let found = self
             .index
             .find(path, |i| self.routes[i].pattern.matches(path, request));

@@ -43,12 +43,12 @@ pub(crate) const IDLE_CONNECTIONS_MAX: usize = 64;
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of requests on one HTTP/2 connection to an endpoint before another connection is opened, and the maximum number of
 /// connections.
-pub(crate) const BACKEND_STREAMS: usize = 100;
+pub(crate) const BACKEND_STREAMS_PER_CONNECTION: usize = 100;
 pub(crate) const BACKEND_HTTP2_CONNECTIONS_MAX: usize = 16;
 /// How long an endpoint that refused a connection is avoided.
-pub(crate) const FAILED_ENDPOINT_DELAY: Duration = Duration::from_secs(10);
+pub(crate) const FAILED_ENDPOINT_COOLDOWN: Duration = Duration::from_secs(10);
 /// The maximum number of mirrored requests in flight. Further requests are not mirrored.
-pub(crate) const MIRRORED_MAX: usize = 256;
+pub(crate) const MIRRORED_REQUESTS_MAX: usize = 256;
 
 /// The maximum number of concurrent clients of a UDP port, and how long a client's session is kept after its last datagram.
 pub(crate) const UDP_CLIENTS_MAX: usize = 4096;
@@ -57,7 +57,7 @@ pub(crate) const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum memory of a compiled regular expression.
 pub(crate) const REGEX_BYTES_MAX: usize = 1 << 20;
 /// The size of each filter's cache of verified passwords, which exists because bcrypt takes milliseconds.
-pub(crate) const KNOWN_PASSWORDS_MAX: usize = 1024;
+pub(crate) const VERIFIED_PASSWORDS_MAX: usize = 1024;
 /// The longest password of basic authentication, as in `htpasswd`. The time to verify an MD5 hash grows with the length.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 255;
 /// The highest cost of a bcrypt hash, which takes about a second. Each further step doubles the time for which a request blocks a thread.

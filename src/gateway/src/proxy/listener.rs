@@ -23,7 +23,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use super::Shared;
+use super::ProxyState;
 use super::activity::Activity;
 use super::backends::SharedBackend;
 use super::client::Client;
@@ -55,7 +55,7 @@ const ACCEPT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Accepts connections on a port until it is closed, and then the connections that the kernel has already queued.
 pub(crate) async fn accept(
-    shared: Arc<Shared>,
+    shared: Arc<ProxyState>,
     listener: TcpListener,
     port: u16,
     protocol: ListenerProtocol,
@@ -65,11 +65,11 @@ pub(crate) async fn accept(
     let mut accepted_late = 0;
     while accepted_late < ACCEPTED_LATE_MAX {
         accepted_late += usize::from(closed.is_cancelled());
-        let slot = tokio::select! {
-            slot = shared.slots.clone().acquire_owned() => slot,
+        let permit = tokio::select! {
+            permit = shared.connection_permits.clone().acquire_owned() => permit,
             () = closed.cancelled() => return,
         };
-        let Ok(slot) = slot else { return };
+        let Ok(permit) = permit else { return };
         let accepted = tokio::select! {
             // Queued connections take priority.
             biased;
@@ -79,7 +79,7 @@ pub(crate) async fn accept(
         match accepted {
             Ok((stream, peer)) => {
                 backoff.reset();
-                let connection = serve(shared.clone(), stream, peer, port, protocol, slot);
+                let connection = serve(shared.clone(), stream, peer, port, protocol, permit);
                 shared
                     .tasks
                     .spawn_transient("connection of a client", connection);
@@ -93,12 +93,12 @@ pub(crate) async fn accept(
 }
 
 async fn serve(
-    shared: Arc<Shared>,
+    shared: Arc<ProxyState>,
     mut stream: TcpStream,
     peer: SocketAddr,
     port: u16,
     protocol: ListenerProtocol,
-    slot: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 ) {
     let is_tls = protocol == ListenerProtocol::Tls;
     let mut address = client_address(peer);
@@ -119,14 +119,14 @@ async fn serve(
         port,
         is_tls,
         &shared.stats.connections,
-        slot,
+        permit,
     );
     match protocol {
         ListenerProtocol::Http => serve_plain(shared, client, stream).await,
         ListenerProtocol::Tls => serve_tls(shared, client, stream).await,
         ListenerProtocol::Tcp => {
             let backend = shared
-                .streams
+                .stream_backends
                 .read()
                 .get(&port)
                 .and_then(|b| b.choose().cloned());
@@ -138,7 +138,7 @@ async fn serve(
     }
 }
 
-async fn serve_plain(shared: Arc<Shared>, client: Arc<Client>, mut stream: TcpStream) {
+async fn serve_plain(shared: Arc<ProxyState>, client: Arc<Client>, mut stream: TcpStream) {
     let mut read = BytesMut::with_capacity(FIRST_READ_BYTES);
     let read_preface = async {
         // Bytes that differ from the preface belong to HTTP/1.1.
@@ -157,7 +157,7 @@ async fn serve_plain(shared: Arc<Shared>, client: Arc<Client>, mut stream: TcpSt
     serve_http(shared, client, transport, is_http2).await;
 }
 
-async fn serve_tls(shared: Arc<Shared>, client: Arc<Client>, mut stream: TcpStream) {
+async fn serve_tls(shared: Arc<ProxyState>, client: Arc<Client>, mut stream: TcpStream) {
     let Ok(Ok((hostname, read))) = timeout(HEAD_TIMEOUT, read_client_hello(&mut stream)).await
     else {
         return;
@@ -184,29 +184,29 @@ async fn serve_tls(shared: Arc<Shared>, client: Arc<Client>, mut stream: TcpStre
             }
             return;
         }
-        Some(HostTls::Broken) => Alert::InternalError,
+        Some(HostTls::InvalidCertificate) => Alert::InternalError,
         None => Alert::UnrecognizedName,
     };
     // The client may have disconnected.
-    let _ = stream.write_all(&alert.record()).await;
+    let _ = stream.write_all(&alert.to_record()).await;
 }
 
 async fn serve_http(
-    shared: Arc<Shared>,
+    shared: Arc<ProxyState>,
     client: Arc<Client>,
     transport: Transport,
     is_http2: bool,
 ) {
-    let (proxy, peer) = (shared.clone(), client.clone());
+    let (state, service_client) = (shared.clone(), client.clone());
     let activity = is_http2.then(Arc::<Activity>::default);
     let request_counter = activity.clone();
     let service = service_fn(move |request| {
-        let (proxy, peer) = (proxy.clone(), peer.clone());
-        let active = request_counter.as_ref().map(Activity::begin);
+        let (state, service_client) = (state.clone(), service_client.clone());
+        let active = request_counter.as_ref().map(Activity::begin_request);
         async move {
-            let mut response = respond(&proxy, &peer, request).await;
-            response.body_mut().keep_active(active);
-            let is_last = !is_http2 && proxy.is_draining.load(Ordering::Relaxed);
+            let mut response = respond(&state, &service_client, request).await;
+            response.body_mut().set_active_request(active);
+            let is_last = !is_http2 && state.is_draining.load(Ordering::Relaxed);
             if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 let close = HeaderValue::from_static("close");
                 response.headers_mut().insert(CONNECTION, close);
@@ -226,12 +226,12 @@ async fn serve_http(
             .max_send_buf_size(STREAM_BYTES_MAX as usize)
             .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX));
         let connection = pin!(builder.serve_connection(io, service));
-        let idle = activity.idle_for(HEAD_TIMEOUT);
+        let idle = activity.wait_until_idle_for(HEAD_TIMEOUT);
         let shut_down = http2::Connection::graceful_shutdown;
         tokio::select! {
-            () = run(connection, &shared, &client, idle, shut_down) => {}
+            () = run_connection(connection, &shared, &client, idle, shut_down) => {}
             // A graceful shutdown waits for the client, which may not even have sent its preface.
-            () = activity.idle_for(2 * HEAD_TIMEOUT) => {}
+            () = activity.wait_until_idle_for(2 * HEAD_TIMEOUT) => {}
         }
     } else {
         let mut builder = http1::Builder::new();
@@ -241,7 +241,7 @@ async fn serve_http(
             .max_header_size(HEAD_BYTES_MAX)
             .max_buf_size(BUFFER_BYTES_MAX);
         let connection = pin!(builder.serve_connection(io, service).with_upgrades());
-        run(
+        run_connection(
             connection,
             &shared,
             &client,
@@ -255,9 +255,9 @@ async fn serve_http(
 
 /// Runs a connection until it closes. While the process drains, the connection closes after its next request. It also
 /// closes when `idle` completes.
-async fn run<C: Future>(
+async fn run_connection<C: Future>(
     mut connection: Pin<&mut C>,
-    shared: &Shared,
+    shared: &ProxyState,
     client: &Client,
     idle: impl Future<Output = ()>,
     shut_down: impl FnOnce(Pin<&mut C>),
@@ -291,23 +291,23 @@ async fn run<C: Future>(
     }
 }
 
-/// Copies bytes in both directions. `read` holds the bytes that were already read from the client.
-async fn tunnel(mut client: TcpStream, read: Bytes, backend: &SharedBackend) {
+/// Copies bytes in both directions. `read_ahead` holds the bytes that were already read from the client.
+async fn tunnel(mut client: TcpStream, read_ahead: Bytes, backend: &SharedBackend) {
     let endpoints = backend.endpoints();
     let mut tried = Vec::new();
     while tried.len() < ENDPOINTS_TRIED_MAX as usize {
-        let Some(active) = endpoints.choose(&tried) else {
+        let Some(in_flight) = endpoints.choose(&tried) else {
             return;
         };
-        let address = active.0.address;
+        let address = in_flight.0.address;
         let connected = timeout(CONNECT_TIMEOUT, connect_tcp(address)).await;
         let is_connected = matches!(connected, Ok(Ok(_)));
-        active.0.observe(is_connected);
+        in_flight.0.record_reachability(is_connected);
         let Ok(Ok(mut stream)) = connected else {
             tried.push(address);
             continue;
         };
-        if stream.write_all(&read).await.is_ok() {
+        if stream.write_all(&read_ahead).await.is_ok() {
             // Errors are ignored, because either side may close abruptly.
             let _ = tokio::io::copy_bidirectional(&mut client, &mut stream).await;
         }

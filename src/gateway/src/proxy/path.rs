@@ -107,11 +107,11 @@ pub(crate) fn rewrite(
     groups: Option<&Captures<'_>>,
 ) -> String {
     match rewrite {
-        PathRewrite::Full(full) => with_slash(full.clone()),
+        PathRewrite::Full(full) => with_leading_slash(full.clone()),
         PathRewrite::Prefix(replacement) => {
             let prefix = prefix.unwrap_or_default().trim_end_matches('/');
             let rest = path.get(prefix.len()..).unwrap_or_default();
-            with_slash(format!("{}{rest}", replacement.trim_end_matches('/')))
+            with_leading_slash(format!("{}{rest}", replacement.trim_end_matches('/')))
         }
         PathRewrite::Template(template) => {
             let mut text = String::with_capacity(template.len() + path.len());
@@ -131,12 +131,12 @@ pub(crate) fn rewrite(
                     }
                 }
             }
-            with_slash(text)
+            with_leading_slash(text)
         }
     }
 }
 
-fn with_slash(mut path: String) -> String {
+fn with_leading_slash(mut path: String) -> String {
     if !path.starts_with('/') {
         path.insert(0, '/');
     }
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_have_one_spelling() {
+    fn equivalent_paths_normalize_to_the_same_text() {
         for (path, expected) in [
             ("/", "/"),
             ("/a/b", "/a/b"),
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn escaped_slashes_do_not_lead_past_a_route() {
+    fn escaped_slashes_do_not_bypass_a_route() {
         for (path, expected) in [
             ("/admin%2fusers", "/admin/users"),
             ("/public%2F..%2Fadmin", "/admin"),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn escaped_slashes_do_not_lead_out_of_a_rewritten_prefix() {
+    fn escaped_slashes_do_not_escape_a_rewritten_prefix() {
         for (path, expected) in [
             ("/app/a%2fb", "/app/a%2Fb"),
             ("/app%2Fa", "/app/a"),

@@ -198,7 +198,7 @@ impl PathIndex {
     pub(crate) fn new<'p>(patterns: impl Iterator<Item = &'p PathMatch>) -> PathIndex {
         let mut sorted: Vec<(String, usize)> = patterns
             .enumerate()
-            .map(|(i, p)| (common_text(p), i))
+            .map(|(i, p)| (index_prefix(p), i))
             .collect();
         sorted.sort_unstable();
         let mut nodes: Vec<PrefixNode> = Vec::new();
@@ -257,7 +257,7 @@ impl PathIndex {
 }
 
 /// The literal prefix of all paths that a pattern matches, in lower case.
-fn common_text(path: &PathMatch) -> String {
+fn index_prefix(path: &PathMatch) -> String {
     let mut text = match path {
         PathMatch::Exact(p) => normalize_for_match(p).into_owned(),
         PathMatch::Prefix(p) => normalize_for_match(p).trim_end_matches('/').to_owned(),

@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use rustix::process::{Gid, Resource, Rlimit, Uid};
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
@@ -17,10 +17,10 @@ use super::metrics_server;
 use super::{Proxy, TrustedProxies};
 
 /// The UID and GID of the process, which no account uses.
-const USER: u32 = 65_533;
+const UNPRIVILEGED_ID: u32 = 65_533;
 const WORKER_THREADS_MAX: usize = 8;
 /// The file descriptor limit: two per connection, plus a reserve.
-const DESCRIPTORS: u64 = 2 * super::limits::CONNECTIONS_MAX as u64 + 8192;
+const FILE_DESCRIPTORS_MAX: u64 = 2 * super::limits::CONNECTIONS_MAX as u64 + 8192;
 
 /// The options of the process.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ pub struct StartError {
     source: std::io::Error,
 }
 
-fn cannot<E: Into<std::io::Error>>(action: &'static str) -> impl FnOnce(E) -> StartError {
+fn start_error<E: Into<std::io::Error>>(action: &'static str) -> impl FnOnce(E) -> StartError {
     move |e| StartError {
         action,
         source: e.into(),
@@ -64,9 +64,9 @@ pub fn run(options: &ProcessOptions) -> Result<(), StartError> {
     let connection = std::io::stdin()
         .as_fd()
         .try_clone_to_owned()
-        .map_err(cannot("use the connection to the agent"))?;
-    let null = File::open("/dev/null").map_err(cannot("open /dev/null"))?;
-    rustix::stdio::dup2_stdin(null).map_err(cannot("close the standard input"))?;
+        .map_err(start_error("use the connection to the agent"))?;
+    let null = File::open("/dev/null").map_err(start_error("open /dev/null"))?;
+    rustix::stdio::dup2_stdin(null).map_err(start_error("close the standard input"))?;
     drop_privileges(&options.root)?;
 
     // With one core, a scheduler that shares tasks among threads only costs time.
@@ -79,7 +79,7 @@ pub fn run(options: &ProcessOptions) -> Result<(), StartError> {
         .worker_threads(threads)
         .enable_all()
         .build()
-        .map_err(cannot("start the async runtime"))?;
+        .map_err(start_error("start the async runtime"))?;
     runtime.block_on(serve(Receiver::new(UnixStream::from(connection)), options))?;
     runtime.shutdown_background();
     Ok(())
@@ -87,35 +87,42 @@ pub fn run(options: &ProcessOptions) -> Result<(), StartError> {
 
 fn drop_privileges(root: &Path) -> Result<(), StartError> {
     let limit = rustix::process::getrlimit(Resource::Nofile);
-    let wanted = Rlimit {
-        current: Some(DESCRIPTORS),
-        maximum: Some(DESCRIPTORS),
+    let desired = Rlimit {
+        current: Some(FILE_DESCRIPTORS_MAX),
+        maximum: Some(FILE_DESCRIPTORS_MAX),
     };
-    if limit.current.is_some_and(|current| current < DESCRIPTORS)
-        && rustix::process::setrlimit(Resource::Nofile, wanted).is_err()
+    if limit
+        .current
+        .is_some_and(|current| current < FILE_DESCRIPTORS_MAX)
+        && rustix::process::setrlimit(Resource::Nofile, desired).is_err()
     {
         let possible = Rlimit {
             current: limit.maximum,
             maximum: limit.maximum,
         };
         rustix::process::setrlimit(Resource::Nofile, possible)
-            .map_err(cannot("open more files"))?;
+            .map_err(start_error("open more files"))?;
     }
     if rustix::process::geteuid().is_root() {
-        rustix::process::chroot(root).map_err(cannot("change the root directory"))?;
-        rustix::process::chdir("/").map_err(cannot("change the directory"))?;
-        let (user, group) = (Uid::from_raw(USER), Gid::from_raw(USER));
-        rustix::thread::set_thread_groups(&[]).map_err(cannot("drop the supplementary groups"))?;
+        rustix::process::chroot(root).map_err(start_error("change the root directory"))?;
+        rustix::process::chdir("/").map_err(start_error("change the directory"))?;
+        let (user, group) = (
+            Uid::from_raw(UNPRIVILEGED_ID),
+            Gid::from_raw(UNPRIVILEGED_ID),
+        );
+        rustix::thread::set_thread_groups(&[])
+            .map_err(start_error("drop the supplementary groups"))?;
         rustix::thread::set_thread_res_gid(group, group, group)
-            .map_err(cannot("change the group"))?;
+            .map_err(start_error("change the group"))?;
         // This call drops root's capabilities.
-        rustix::thread::set_thread_res_uid(user, user, user).map_err(cannot("change the user"))?;
+        rustix::thread::set_thread_res_uid(user, user, user)
+            .map_err(start_error("change the user"))?;
     }
-    rustix::thread::set_no_new_privs(true).map_err(cannot("renounce new rights"))
+    rustix::thread::set_no_new_privs(true).map_err(start_error("renounce new rights"))
 }
 
 async fn serve(receiver: Receiver, options: &ProcessOptions) -> Result<(), StartError> {
-    let mut terminated = signal(SignalKind::terminate()).map_err(cannot("receive signals"))?;
+    let mut terminated = signal(SignalKind::terminate()).map_err(start_error("receive signals"))?;
     let tasks = Tasks::default();
     let log = options
         .access_log
@@ -136,13 +143,13 @@ async fn serve(receiver: Receiver, options: &ProcessOptions) -> Result<(), Start
                 }
                 Err(error) => {
                     tracing::error!(
-                        error = chain(&error),
+                        error = error_chain(&error),
                         "the gateway no longer receives configuration changes"
                     );
                 }
             }
         })
-        .map_err(cannot("start a thread"))?;
+        .map_err(start_error("start a thread"))?;
     terminated.recv().await;
     // SIGTERM usually means that the agent has started a new proxy process, which serves its own metrics at the same address.
     metrics.token().cancel();
@@ -162,7 +169,7 @@ fn receive_changes(proxy: &Proxy, mut receiver: Receiver, tasks: &Tasks) -> std:
             }
             Message::Commit => {
                 proxy.commit();
-                receiver.confirm()?;
+                receiver.confirm_commit()?;
             }
             Message::ServeMetrics => {
                 let socket = receiver

@@ -28,7 +28,7 @@ pub(crate) struct BackendResponse {
     pub(crate) response: Response<Incoming>,
     pub(crate) connection: Option<Box<Http1Connection>>,
     pub(crate) http2_stream_guard: Option<Arc<()>>,
-    pub(crate) active: InFlightGuard,
+    pub(crate) in_flight: InFlightGuard,
     /// The `Set-Cookie` value that binds the client to this endpoint, if one is needed.
     pub(crate) cookie: Option<HeaderValue>,
 }
@@ -45,10 +45,10 @@ pub(crate) struct RetryPolicy<'r> {
 
 #[derive(Debug, thiserror::Error)]
 enum Failure {
-    #[error("the endpoint cannot be reached: {}", kontiki_base::chain(.0))]
+    #[error("the endpoint cannot be reached: {}", kontiki_base::error_chain(.0))]
     Connect(ConnectError),
-    #[error("the endpoint gave no valid response: {}", kontiki_base::chain(.error))]
-    Lost {
+    #[error("the endpoint gave no valid response: {}", kontiki_base::error_chain(.error))]
+    NoResponse {
         error: hyper::Error,
         /// Whether the request was never sent, or was sent on a reused idle connection.
         is_unsent_or_stale: bool,
@@ -65,7 +65,7 @@ impl Failure {
                 StatusCode::GATEWAY_TIMEOUT
             }
             Failure::Connect(_) => StatusCode::BAD_GATEWAY,
-            Failure::Lost { error, .. } => match BodyError::find(error) {
+            Failure::NoResponse { error, .. } => match BodyError::find_in_causes(error) {
                 Some(BodyError::TooLarge) => StatusCode::PAYLOAD_TOO_LARGE,
                 Some(BodyError::ClientIdle) => StatusCode::REQUEST_TIMEOUT,
                 _ => StatusCode::BAD_GATEWAY,
@@ -79,7 +79,7 @@ struct OutgoingRequest {
     /// `None` while the request is in flight.
     request: Option<Request<RequestBody>>,
     /// A copy for retrying after a connection has consumed the request.
-    copy: Option<(Parts, Bytes)>,
+    retry_copy: Option<(Parts, Bytes)>,
     /// The arrival time of the last chunk, if the client is still sending the body.
     last_chunk_ms: Option<Arc<AtomicU64>>,
 }
@@ -128,15 +128,15 @@ impl OutgoingRequest {
         };
         Some(OutgoingRequest {
             request: Some(Request::from_parts(head, body)),
-            copy,
+            retry_copy: copy,
             last_chunk_ms,
         })
     }
 
     /// Prepares the request for a retry. Returns false if it cannot be sent again.
-    fn restore(&mut self) -> bool {
+    fn restore_for_retry(&mut self) -> bool {
         if self.request.is_none() {
-            let copy = self.copy.clone();
+            let copy = self.retry_copy.clone();
             self.request =
                 copy.map(|(head, bytes)| Request::from_parts(head, RequestBody::Buffered(bytes)));
         }
@@ -168,7 +168,7 @@ pub(crate) async fn send(
     let default_timeout = (!with_http2).then_some(RESPONSE_TIMEOUT);
     let timeout = policy.timeout.or(default_timeout);
     let mut next = endpoints.endpoint_for_cookie(&head.headers);
-    let cookie_endpoint = next.as_ref().map(|active| active.0.address);
+    let cookie_endpoint = next.as_ref().map(|in_flight| in_flight.0.address);
     next = next.or_else(|| endpoints.choose(&[]));
     // An endpoint that does not respond may still have processed the request.
     let is_idempotent = head.method.is_idempotent();
@@ -178,22 +178,32 @@ pub(crate) async fn send(
     let mut tried: Vec<SocketAddr> = Vec::new();
     let (mut retries_left, mut unreached_count) = (policy.retries, 0);
     loop {
-        let Some(active) = next.take() else {
+        let Some(in_flight) = next.take() else {
             return Err(StatusCode::SERVICE_UNAVAILABLE);
         };
-        let address = active.0.address;
-        let failure = match send_once(endpoints, active, &mut outgoing, with_http2, timeout, tasks)
-            .await
+        let address = in_flight.0.address;
+        let failure = match send_once(
+            endpoints,
+            in_flight,
+            &mut outgoing,
+            with_http2,
+            timeout,
+            tasks,
+        )
+        .await
         {
             Ok(mut received) => {
                 let status = received.response.status().as_u16();
-                if retries_left == 0 || !policy.statuses.contains(&status) || !outgoing.restore() {
+                if retries_left == 0
+                    || !policy.statuses.contains(&status)
+                    || !outgoing.restore_for_retry()
+                {
                     let cookie = endpoints
                         .cookie
                         .as_ref()
                         .filter(|_| cookie_endpoint != Some(address));
                     received.cookie = cookie
-                        .and_then(|name| affinity_cookie(name, &received.active.0.cookie_value));
+                        .and_then(|name| affinity_cookie(name, &received.in_flight.0.cookie_value));
                     return Ok(received);
                 }
                 retries_left -= 1;
@@ -211,7 +221,7 @@ pub(crate) async fn send(
         let can_repeat = match &failure {
             // The endpoint never received the request, or closed an idle connection just as it was reused.
             Failure::Connect(_)
-            | Failure::Lost {
+            | Failure::NoResponse {
                 is_unsent_or_stale: true,
                 ..
             } if unreached_count + 1 < ENDPOINTS_TRIED_MAX => {
@@ -226,19 +236,19 @@ pub(crate) async fn send(
             {
                 false
             }
-            Failure::Lost { .. } | Failure::Timeout => {
+            Failure::NoResponse { .. } | Failure::Timeout => {
                 let can_repeat = retries_left > 0;
                 retries_left = retries_left.saturating_sub(1);
                 can_repeat
             }
         };
         let is_unsent = outgoing.request.is_some();
-        if !can_repeat || !(is_unsent || is_idempotent && outgoing.restore()) {
+        if !can_repeat || !(is_unsent || is_idempotent && outgoing.restore_for_retry()) {
             return Err(status);
         }
         if !matches!(
             failure,
-            Failure::Lost {
+            Failure::NoResponse {
                 is_unsent_or_stale: true,
                 ..
             }
@@ -257,13 +267,13 @@ pub(crate) async fn send(
 
 async fn send_once(
     endpoints: &EndpointSet,
-    active: InFlightGuard,
+    in_flight: InFlightGuard,
     outgoing: &mut OutgoingRequest,
     with_http2: bool,
     timeout: Option<Duration>,
     tasks: &Tasks,
 ) -> Result<BackendResponse, Failure> {
-    let (endpoint, connector) = (&active.0, &endpoints.connector);
+    let (endpoint, connector) = (&in_flight.0, &endpoints.connector);
     let last_chunk_ms = outgoing.last_chunk_ms.clone();
     let last_chunk_ms = last_chunk_ms.as_deref();
     if with_http2 {
@@ -271,10 +281,10 @@ async fn send_once(
             .pool
             .http2(connector, endpoint.address, tasks)
             .await;
-        endpoint.observe(opened.is_ok());
+        endpoint.record_reachability(opened.is_ok());
         let mut stream = opened.map_err(Failure::Connect)?;
         let request = outgoing.request.take().expect("it was restored");
-        let sent = within(
+        let sent = await_response(
             timeout,
             last_chunk_ms,
             stream.sender.try_send_request(request),
@@ -282,7 +292,7 @@ async fn send_once(
         .await?;
         let response = sent.map_err(|mut e| {
             outgoing.request = e.take_message();
-            Failure::Lost {
+            Failure::NoResponse {
                 error: e.into_error(),
                 is_unsent_or_stale: outgoing.request.is_some(),
             }
@@ -291,19 +301,19 @@ async fn send_once(
             response,
             connection: None,
             http2_stream_guard: Some(stream.http2_stream_guard),
-            active,
+            in_flight,
             cookie: None,
         });
     }
     let opened = endpoint.pool.http1(connector, endpoint.address).await;
-    endpoint.observe(opened.is_ok());
+    endpoint.record_reachability(opened.is_ok());
     let (mut connection, was_used_before) = opened.map_err(Failure::Connect)?;
     let request = outgoing.request.take().expect("it was restored");
-    let sent = within(timeout, last_chunk_ms, connection.send(request)).await?;
+    let sent = await_response(timeout, last_chunk_ms, connection.send(request)).await?;
     let response = sent.map_err(|mut e| {
         outgoing.request = e.take_message();
         endpoint.pool.close_idle_http1();
-        Failure::Lost {
+        Failure::NoResponse {
             error: e.into_error(),
             is_unsent_or_stale: was_used_before || outgoing.request.is_some(),
         }
@@ -312,13 +322,13 @@ async fn send_once(
         response,
         connection: Some(connection),
         http2_stream_guard: None,
-        active,
+        in_flight,
         cookie: None,
     })
 }
 
 /// Waits for a response. The timeout starts when the client has finished sending its body.
-async fn within<T>(
+async fn await_response<T>(
     timeout: Option<Duration>,
     last_chunk_ms: Option<&AtomicU64>,
     response: impl Future<Output = T>,

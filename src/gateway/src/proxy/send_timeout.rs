@@ -25,7 +25,7 @@ tokio::task_local! {
 struct StreamState {
     /// Whether the last poll of the response body has returned a chunk; `None` if the task has not polled the body since it woke up.
     has_chunk: Cell<Option<bool>>,
-    expired: Cell<Option<oneshot::Sender<()>>>,
+    expiry_sender: Cell<Option<oneshot::Sender<()>>>,
 }
 
 /// Runs each stream of a client's HTTP/2 connection in a task, and drops the stream when a chunk has waited for [`SEND_TIMEOUT`].
@@ -56,7 +56,7 @@ fn with_send_timeout<F: Future>(mut stream: Pin<Box<F>>) -> impl Future<Output =
             return Poll::Pending;
         }
         tracing::debug!("a client does not read the response of an HTTP/2 stream");
-        if let Some(expired) = STREAM.with(|state| state.expired.take()) {
+        if let Some(expired) = STREAM.with(|state| state.expiry_sender.take()) {
             // The request body may have ended already.
             let _ = expired.send(());
         }
@@ -73,7 +73,7 @@ pub(crate) fn observe_response_poll(has_chunk: bool) {
 pub(crate) fn subscribe() -> Option<oneshot::Receiver<()>> {
     let subscribed = STREAM.try_with(|state| {
         let (sender, receiver) = oneshot::channel();
-        state.expired.set(Some(sender));
+        state.expiry_sender.set(Some(sender));
         receiver
     });
     subscribed.ok()

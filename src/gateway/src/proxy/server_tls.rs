@@ -19,7 +19,7 @@ use crate::config::{HostKey, TlsCertificate, TlsMode};
 /// The maximum size of a ClientHello.
 const CLIENT_HELLO_BYTES_MAX: usize = 32 << 10;
 /// A fatal TLS alert record, without the final byte for the alert code.
-const ALERT: [u8; 6] = [0x15, 3, 3, 0, 2, 2];
+const ALERT_RECORD_PREFIX: [u8; 6] = [0x15, 3, 3, 0, 2, 2];
 
 /// Why a TLS connection is refused. The values are the codes of alerts.
 #[derive(Clone, Copy, Debug)]
@@ -29,8 +29,8 @@ pub(crate) enum Alert {
 }
 
 impl Alert {
-    pub(crate) fn record(self) -> Vec<u8> {
-        let mut record = ALERT.to_vec();
+    pub(crate) fn to_record(self) -> Vec<u8> {
+        let mut record = ALERT_RECORD_PREFIX.to_vec();
         record.push(self as u8);
         record
     }
@@ -42,7 +42,7 @@ pub(crate) enum HostTls {
     Terminate(Arc<ServerConfig>),
     Passthrough(Arc<WeightedChoice<Arc<SharedBackend>>>),
     /// The certificate is invalid.
-    Broken,
+    InvalidCertificate,
 }
 
 /// The TLS configuration that all hosts share.
@@ -62,7 +62,7 @@ impl ResolvesServerCert for OneCertificate {
     }
 }
 
-/// A placeholder resolver without a certificate. [`ServerTls::host`] replaces it.
+/// A placeholder resolver without a certificate. [`ServerTls::host_tls`] replaces it.
 #[derive(Debug)]
 struct NoCertificate;
 
@@ -93,7 +93,7 @@ impl ServerTls {
         ServerTls { provider, base }
     }
 
-    pub(crate) fn host(&self, key: &HostKey, mode: &TlsMode, backends: &Backends) -> HostTls {
+    pub(crate) fn host_tls(&self, key: &HostKey, mode: &TlsMode, backends: &Backends) -> HostTls {
         match mode {
             TlsMode::Passthrough(targets) => {
                 HostTls::Passthrough(Arc::new(WeightedChoice::new(targets, |b| {
@@ -113,7 +113,7 @@ impl ServerTls {
                         error,
                         "a host has an invalid certificate, and refuses TLS connections"
                     );
-                    HostTls::Broken
+                    HostTls::InvalidCertificate
                 }
             },
         }

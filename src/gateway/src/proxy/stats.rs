@@ -37,8 +37,8 @@ pub(crate) struct Stats {
     pub(crate) metrics: Metrics,
     pub(crate) connections: Gauge,
     requests: Family<RequestLabels, Counter>,
-    seconds: Histogram,
-    unlogged: Counter,
+    duration_seconds: Histogram,
+    dropped_log_lines: Counter,
     log: Option<SyncSender<String>>,
     sources: Mutex<HashMap<String, Arc<RouteObjectStats>>>,
     no_route: Arc<RouteObjectStats>,
@@ -76,12 +76,12 @@ impl Stats {
                 "Requests by their route and the status of the response.",
                 Family::default(),
             ),
-            seconds: metrics.register(
+            duration_seconds: metrics.register(
                 "kontiki_gateway_request_duration_seconds",
                 "Time from the headers of a request to the end of its response.",
                 seconds,
             ),
-            unlogged: metrics.register(
+            dropped_log_lines: metrics.register(
                 "kontiki_gateway_access_log_lost",
                 "Requests that were not logged, because the log was not read in time.",
                 Counter::default(),
@@ -125,7 +125,7 @@ impl Stats {
         }
     }
 
-    fn count(&self, source: &RouteObjectStats, code: u16) {
+    fn count_request(&self, source: &RouteObjectStats, code: u16) {
         if let Some((_, counter)) = source.by_code.read().iter().find(|(c, _)| *c == code) {
             counter.inc();
             return;
@@ -193,7 +193,7 @@ pub(crate) struct RequestRecord {
     started: Instant,
     status: u16,
     bytes_sent: u64,
-    line: Option<Box<LogLine>>,
+    log_line: Option<Box<LogLine>>,
 }
 
 impl RequestRecord {
@@ -229,12 +229,12 @@ impl RequestRecord {
             started: Instant::now(),
             status: CLIENT_CLOSED_REQUEST,
             bytes_sent: 0,
-            line,
+            log_line: line,
         }
     }
 
     pub(crate) fn set_host(&mut self, host: &http::HeaderValue) {
-        if let Some(line) = &mut self.line {
+        if let Some(line) = &mut self.log_line {
             host.to_str().unwrap_or_default().clone_into(&mut line.host);
         }
     }
@@ -244,13 +244,13 @@ impl RequestRecord {
     }
 
     pub(crate) fn set_request_id(&mut self, id: &http::HeaderValue) {
-        if let Some(line) = &mut self.line {
+        if let Some(line) = &mut self.log_line {
             line.request_id = Some(String::from_utf8_lossy(id.as_bytes()).into_owned());
         }
     }
 
     pub(crate) fn set_endpoint(&mut self, endpoint: SocketAddr) {
-        if let Some(line) = &mut self.line {
+        if let Some(line) = &mut self.log_line {
             line.endpoint = Some(endpoint);
         }
     }
@@ -268,9 +268,9 @@ impl Drop for RequestRecord {
     fn drop(&mut self) {
         let elapsed = self.started.elapsed();
         let source = self.source.as_ref().unwrap_or(&self.stats.no_route);
-        self.stats.count(source, self.status);
-        self.stats.seconds.observe(elapsed.as_secs_f64());
-        let (Some(mut line), Some(log)) = (self.line.take(), &self.stats.log) else {
+        self.stats.count_request(source, self.status);
+        self.stats.duration_seconds.observe(elapsed.as_secs_f64());
+        let (Some(mut line), Some(log)) = (self.log_line.take(), &self.stats.log) else {
             return;
         };
         line.status = self.status;
@@ -279,7 +279,7 @@ impl Drop for RequestRecord {
         line.source.clone_from(&source.name);
         let text = serde_json::to_string(&line).map(|text| text + "\n");
         if text.is_ok_and(|text| log.try_send(text).is_err()) {
-            self.stats.unlogged.inc();
+            self.stats.dropped_log_lines.inc();
         }
     }
 }

@@ -11,13 +11,13 @@ use tokio::net::TcpStream;
 /// A TCP connection that first replays the bytes that were already read from it.
 #[derive(Debug)]
 pub(crate) struct ReplayStream {
-    read: Bytes,
+    read_ahead: Bytes,
     stream: TcpStream,
 }
 
 impl ReplayStream {
-    pub(crate) fn new(read: Bytes, stream: TcpStream) -> ReplayStream {
-        ReplayStream { read, stream }
+    pub(crate) fn new(read_ahead: Bytes, stream: TcpStream) -> ReplayStream {
+        ReplayStream { read_ahead, stream }
     }
 }
 
@@ -34,15 +34,15 @@ impl AsyncRead for ReplayStream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
-        if self.read.is_empty() {
+        if self.read_ahead.is_empty() {
             return Pin::new(&mut self.stream).poll_read(cx, buf);
         }
-        let count = self.read.len().min(buf.remaining());
-        buf.put_slice(&self.read[..count]);
-        self.read.advance(count);
-        if self.read.is_empty() {
+        let count = self.read_ahead.len().min(buf.remaining());
+        buf.put_slice(&self.read_ahead[..count]);
+        self.read_ahead.advance(count);
+        if self.read_ahead.is_empty() {
             // Frees the memory.
-            self.read = Bytes::new();
+            self.read_ahead = Bytes::new();
         }
         Poll::Ready(Ok(()))
     }

@@ -24,7 +24,7 @@ impl TrustedProxies {
 
     /// The client of a request from the trusted proxy `peer`: the last address in `X-Forwarded-For` that is not that of a trusted
     /// proxy. Earlier entries are ignored, because the client can have written them.
-    pub(crate) fn client_of(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
+    pub(crate) fn client_address(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
         let lines = headers.get_all(FORWARDED_FOR).iter().rev();
         let entries = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
         let mut client = peer;
@@ -69,7 +69,7 @@ mod tests {
             for line in lines {
                 headers.append(FORWARDED_FOR, line.parse().expect("valid"));
             }
-            let client = proxies.client_of([10, 0, 0, 1].into(), &headers);
+            let client = proxies.client_address([10, 0, 0, 1].into(), &headers);
             assert_eq!(client.to_string(), expected, "{lines:?}");
         }
     }

@@ -12,7 +12,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use rustix::net::{SocketType, sockopt};
 use rustix::process::{
     Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open, pidfd_send_signal,
@@ -40,7 +40,7 @@ impl Process {
         let [program, arguments @ ..] = &*options.command else {
             return Err(Error::other("the gateway command is empty"));
         };
-        fs::create_dir_all(GatewayProxyOptions::root(&options.run_dir))?;
+        fs::create_dir_all(GatewayProxyOptions::chroot_dir(&options.run_dir))?;
         let (connection, child_end) = UnixStream::pair()?;
         connection.set_read_timeout(Some(CONFIRMATION_TIMEOUT))?;
         connection.set_write_timeout(Some(CONFIRMATION_TIMEOUT))?;
@@ -61,7 +61,7 @@ impl Process {
         tracing::info!(pid, "the process of the gateway has started");
         if let Err(error) = PidFile::new(&options.run_dir).write(pid) {
             tracing::warn!(
-                error = chain(&error),
+                error = error_chain(&error),
                 "the next agent will not find the process of the gateway"
             );
         }
@@ -71,7 +71,7 @@ impl Process {
         });
         if let Err(error) = served {
             tracing::warn!(
-                error = chain(&error),
+                error = error_chain(&error),
                 "the metrics of the gateway are not served"
             );
         }
@@ -91,7 +91,7 @@ impl Process {
             match control::send(&self.connection, &Message::Change(change), None) {
                 Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
                     tracing::error!(
-                        error = chain(&error),
+                        error = error_chain(&error),
                         "a part of the gateway's configuration is left out"
                     );
                 }
@@ -142,7 +142,7 @@ pub(super) struct PidFile(PathBuf);
 /// A process that an earlier agent has started.
 pub(super) struct Predecessor {
     pid: u32,
-    handle: OwnedFd,
+    pidfd: OwnedFd,
 }
 
 impl PidFile {
@@ -156,13 +156,13 @@ impl PidFile {
     }
 
     /// The process, if it still runs.
-    pub(super) fn running(&self) -> Option<Predecessor> {
+    pub(super) fn running_process(&self) -> Option<Predecessor> {
         let text = fs::read_to_string(&self.0).ok()?;
         let (pid, started) = text.trim().split_once(' ')?;
         let pid: u32 = pid.parse().ok()?;
-        let handle = pidfd_open(Pid::from_raw(pid.cast_signed())?, PidfdFlags::empty()).ok()?;
+        let pidfd = pidfd_open(Pid::from_raw(pid.cast_signed())?, PidfdFlags::empty()).ok()?;
         // PIDs are reused, so the start time is compared. After that, the pidfd keeps referring to the same process.
-        (start_time(pid)? == started).then_some(Predecessor { pid, handle })
+        (start_time(pid)? == started).then_some(Predecessor { pid, pidfd })
     }
 }
 
@@ -170,13 +170,13 @@ impl PidFile {
 fn served_port(socket: &OwnedFd) -> Option<(u16, bool)> {
     let address = SocketAddr::try_from(rustix::net::getsockname(socket).ok()?).ok()?;
     let is_udp = sockopt::socket_type(socket).ok()? == SocketType::DGRAM;
-    let is_open = if is_udp {
+    let is_listener = if is_udp {
         // Sockets to backends are connected, and listeners are not.
         rustix::net::getpeername(socket).is_err()
     } else {
         sockopt::socket_acceptconn(socket).ok()?
     };
-    (is_open && address.ip().is_unspecified()).then_some((address.port(), is_udp))
+    (is_listener && address.ip().is_unspecified()).then_some((address.port(), is_udp))
 }
 
 /// The start time of a process, in clock ticks since boot.
@@ -190,14 +190,14 @@ fn start_time(pid: u32) -> Option<String> {
 impl Predecessor {
     /// Duplicates the listener sockets of the process, by port and whether they are UDP. Reusing them preserves the connections in their
     /// accept queues.
-    pub(super) fn listeners(&self) -> HashMap<(u16, bool), OwnedFd> {
+    pub(super) fn duplicate_listeners(&self) -> HashMap<(u16, bool), OwnedFd> {
         let Ok(descriptors) = fs::read_dir(format!("/proc/{}/fd", self.pid)) else {
             return HashMap::new();
         };
         let names = descriptors.filter_map(|d| d.ok()?.file_name().into_string().ok());
         let sockets = names.filter_map(|name| {
             let socket =
-                pidfd_getfd(&self.handle, name.parse().ok()?, PidfdGetfdFlags::empty()).ok()?;
+                pidfd_getfd(&self.pidfd, name.parse().ok()?, PidfdGetfdFlags::empty()).ok()?;
             Some((served_port(&socket)?, socket))
         });
         sockets.collect()
@@ -205,11 +205,11 @@ impl Predecessor {
 
     /// Sends SIGTERM, so that the process finishes its requests and exits.
     pub(super) fn terminate(&self) {
-        let _ = pidfd_send_signal(&self.handle, Signal::TERM);
+        let _ = pidfd_send_signal(&self.pidfd, Signal::TERM);
     }
 
     /// Kills the process.
     pub(super) fn kill(&self) {
-        let _ = pidfd_send_signal(&self.handle, Signal::KILL);
+        let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
     }
 }

@@ -7,14 +7,14 @@ use kontiki_gateway::config::{Affinity, Backend, HttpRoute, ListenerProtocol};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use crate::{Gateway, echo_server, endpoints, status, to_web};
+use crate::{ProxyUnderTest, backend_with_endpoints, echo_server, status_code, web_backend_refs};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n\r\n";
 const POST: &str =
     "POST / HTTP/1.1\r\nhost: shop\r\nconnection: close\r\ncontent-length: 2\r\n\r\nhi";
 
 /// Starts a server that responds to every request with these bytes; with `None` it never responds.
-async fn server(answer: Option<&'static str>) -> SocketAddr {
+async fn fixed_response_server(answer: Option<&'static str>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let address = listener.local_addr().expect("an address");
     tokio::spawn(async move {
@@ -38,21 +38,22 @@ fn closed_port() -> SocketAddr {
 
 fn route() -> HttpRoute {
     HttpRoute {
-        backends: to_web(),
+        backends: web_backend_refs(),
         ..HttpRoute::default()
     }
 }
 
 #[tokio::test]
-async fn requests_are_sent_again_only_where_that_is_safe() {
-    let gateway = Gateway::start(ListenerProtocol::Http);
+async fn requests_are_retried_only_where_that_is_safe() {
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     let (echo, _) = echo_server().await;
-    let resets = server(Some("")).await;
+    let resets = fixed_response_server(Some("")).await;
     let retried = HttpRoute {
         retries: 3,
         ..route()
     };
-    let unavailable = server(Some("HTTP/1.1 503 No\r\ncontent-length: 0\r\n\r\n")).await;
+    let unavailable =
+        fixed_response_server(Some("HTTP/1.1 503 No\r\ncontent-length: 0\r\n\r\n")).await;
     let on_status = HttpRoute {
         retry_on: vec![503],
         ..retried.clone()
@@ -72,71 +73,82 @@ async fn requests_are_sent_again_only_where_that_is_safe() {
             unavailable,
         ),
     ] {
-        gateway.serve(vec![route.clone()], endpoints(&[endpoint, echo]));
+        gateway.serve(
+            vec![route.clone()],
+            backend_with_endpoints(&[endpoint, echo]),
+        );
         for _ in 0..10 {
             let response = gateway.exchange(request).await;
-            assert_eq!(status(&response), "200", "{name}: {response}");
+            assert_eq!(status_code(&response), "200", "{name}: {response}");
         }
     }
     // The endpoint may already have processed the request.
-    gateway.serve(vec![retried], endpoints(&[resets]));
-    assert_eq!(status(&gateway.exchange(POST).await), "502");
+    gateway.serve(vec![retried], backend_with_endpoints(&[resets]));
+    assert_eq!(status_code(&gateway.exchange(POST).await), "502");
 }
 
 #[tokio::test]
-async fn failures_of_backends_have_the_status_that_users_know() {
-    let gateway = Gateway::start(ListenerProtocol::Http);
-    let hasty = HttpRoute {
+async fn backend_failures_give_502_503_or_504() {
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
+    let with_backend_timeout = HttpRoute {
         backend_timeout: Some(Duration::from_millis(50)),
         ..route()
     };
-    let short = HttpRoute {
+    let with_request_timeout = HttpRoute {
         request_timeout: Some(Duration::from_millis(50)),
         ..route()
     };
-    let hangs = server(None).await;
+    let hangs = fixed_response_server(None).await;
     for (name, route, backend, expected) in [
-        ("no endpoints", &route(), endpoints(&[]), "503"),
+        ("no endpoints", &route(), backend_with_endpoints(&[]), "503"),
         (
             "nothing listens",
             &route(),
-            endpoints(&[closed_port()]),
+            backend_with_endpoints(&[closed_port()]),
             "502",
         ),
         (
             "garbage",
             &route(),
-            endpoints(&[server(Some("garbage\r\n\r\n")).await]),
+            backend_with_endpoints(&[fixed_response_server(Some("garbage\r\n\r\n")).await]),
             "502",
         ),
         (
             "two lengths",
             &route(),
-            endpoints(&[server(Some(
+            backend_with_endpoints(&[fixed_response_server(Some(
                 "HTTP/1.1 200 OK\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\nab",
             ))
             .await]),
             "502",
         ),
-        ("no answer", &hasty, endpoints(&[hangs]), "504"),
+        (
+            "no answer",
+            &with_backend_timeout,
+            backend_with_endpoints(&[hangs]),
+            "504",
+        ),
         (
             "no answer in the time of the request",
-            &short,
-            endpoints(&[hangs]),
+            &with_request_timeout,
+            backend_with_endpoints(&[hangs]),
             "504",
         ),
     ] {
         gateway.serve(vec![route.clone()], backend);
         let response = gateway.exchange(GET).await;
-        assert_eq!(status(&response), expected, "{name}: {response}");
+        assert_eq!(status_code(&response), expected, "{name}: {response}");
     }
 }
 
 #[tokio::test]
 async fn the_length_of_a_chunked_response_is_not_passed_on() {
-    let gateway = Gateway::start(ListenerProtocol::Http);
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     let answer = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\ntransfer-encoding: chunked\r\n\r\n5\r\nwhole\r\n0\r\n\r\n";
-    gateway.serve(vec![route()], endpoints(&[server(Some(answer)).await]));
+    gateway.serve(
+        vec![route()],
+        backend_with_endpoints(&[fixed_response_server(Some(answer)).await]),
+    );
     let response = gateway.exchange(GET).await;
     assert!(
         response.contains("whole") && !response.contains("content-length"),
@@ -146,11 +158,11 @@ async fn the_length_of_a_chunked_response_is_not_passed_on() {
 
 #[tokio::test]
 async fn a_cookie_keeps_a_client_at_its_endpoint() {
-    let gateway = Gateway::start(ListenerProtocol::Http);
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     let (first, second) = (echo_server().await, echo_server().await);
     let backend = Backend {
         affinity: Affinity::Cookie("route".into()),
-        ..endpoints(&[first.0, second.0])
+        ..backend_with_endpoints(&[first.0, second.0])
     };
     gateway.serve(vec![route()], backend);
     let response = gateway.exchange(GET).await;

@@ -4,17 +4,17 @@ use std::sync::atomic::Ordering;
 
 use kontiki_gateway::config::{HttpRoute, ListenerProtocol};
 
-use crate::{Gateway, echo_server, endpoints, status, to_web};
+use crate::{ProxyUnderTest, backend_with_endpoints, echo_server, status_code, web_backend_refs};
 
 #[tokio::test]
 async fn no_request_is_smuggled_in_another_one() {
-    let gateway = Gateway::start(ListenerProtocol::Http);
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     let (echo, requests) = echo_server().await;
     let route = HttpRoute {
-        backends: to_web(),
+        backends: web_backend_refs(),
         ..HttpRoute::default()
     };
-    gateway.serve(vec![route], endpoints(&[echo]));
+    gateway.serve(vec![route], backend_with_endpoints(&[echo]));
     let long = format!(
         "GET / HTTP/1.1\r\nhost: a\r\nx: {}\r\n\r\n",
         "y".repeat(40_000)
@@ -23,7 +23,7 @@ async fn no_request_is_smuggled_in_another_one() {
         "GET / HTTP/1.1\r\nhost: a\r\n{}\r\n",
         "x: y\r\n".repeat(200)
     );
-    for (name, request, expected, count) in [
+    for (name, request, expected, forwarded_requests) in [
         // The length is ignored and the connection is closed, so the second request is not read.
         (
             "length and chunks",
@@ -85,8 +85,12 @@ async fn no_request_is_smuggled_in_another_one() {
     ] {
         requests.store(0, Ordering::SeqCst);
         let response = gateway.exchange(request).await;
-        assert_eq!(status(&response), expected, "{name}: {response}");
-        assert_eq!(requests.load(Ordering::SeqCst), count, "{name}");
+        assert_eq!(status_code(&response), expected, "{name}: {response}");
+        assert_eq!(
+            requests.load(Ordering::SeqCst),
+            forwarded_requests,
+            "{name}"
+        );
         assert!(
             !response.contains("content-length: 4\n"),
             "{name}: {response}"
@@ -95,13 +99,16 @@ async fn no_request_is_smuggled_in_another_one() {
 }
 
 #[tokio::test]
-async fn a_chunked_get_keeps_its_body_and_loses_the_header_proxy() {
-    let gateway = Gateway::start(ListenerProtocol::Http);
+async fn a_chunked_get_keeps_its_body_and_loses_the_proxy_header() {
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     let route = HttpRoute {
-        backends: to_web(),
+        backends: web_backend_refs(),
         ..HttpRoute::default()
     };
-    gateway.serve(vec![route], endpoints(&[echo_server().await.0]));
+    gateway.serve(
+        vec![route],
+        backend_with_endpoints(&[echo_server().await.0]),
+    );
     let request = "GET / HTTP/1.1\r\nhost: a\r\nproxy: elsewhere\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n5\r\nquery\r\n0\r\n\r\n";
     let response = gateway.exchange(request).await;
     assert!(

@@ -4,25 +4,28 @@
 use kontiki_gateway::config::{Filter, HttpRoute, ListenerProtocol, ValueMatch};
 use kontiki_gateway::proxy::TrustedProxies;
 
-use crate::{Gateway, echo_server, endpoints, status, to_web};
+use crate::{ProxyUnderTest, backend_with_endpoints, echo_server, status_code, web_backend_refs};
 
 const PROXY_HEADER: &str = "PROXY TCP4 203.0.113.9 127.0.0.1 1024 80\r\n";
 
 /// A gateway whose only route allows the clients in 203.0.113.0/24.
-async fn gateway(trusted: &str, use_proxy_protocol: bool) -> Gateway {
+async fn gateway(trusted: &str, use_proxy_protocol: bool) -> ProxyUnderTest {
     let proxies = TrustedProxies {
         ranges: vec![trusted.parse().expect("valid")],
         use_proxy_protocol,
     };
-    let gateway = Gateway::start_behind(proxies, ListenerProtocol::Http);
+    let gateway = ProxyUnderTest::start_with_trusted_proxies(proxies, ListenerProtocol::Http);
     let route = HttpRoute {
         filters: vec![Filter::AllowSources(vec![
             "203.0.113.0/24".parse().expect("valid"),
         ])],
-        backends: to_web(),
+        backends: web_backend_refs(),
         ..HttpRoute::default()
     };
-    gateway.serve(vec![route], endpoints(&[echo_server().await.0]));
+    gateway.serve(
+        vec![route],
+        backend_with_endpoints(&[echo_server().await.0]),
+    );
     gateway
 }
 
@@ -40,8 +43,8 @@ fn assert_headers(response: &str, lines: &[&str]) {
 
 #[tokio::test]
 async fn only_trusted_proxies_set_the_client_by_headers() {
-    let behind = gateway("127.0.0.0/8", false).await;
-    let response = behind.exchange(&request("192.0.2.66, 203.0.113.9")).await;
+    let trusting = gateway("127.0.0.0/8", false).await;
+    let response = trusting.exchange(&request("192.0.2.66, 203.0.113.9")).await;
     assert_headers(
         &response,
         &[
@@ -53,31 +56,31 @@ async fn only_trusted_proxies_set_the_client_by_headers() {
         ],
     );
     let forged = request("203.0.113.9, 192.0.2.66");
-    assert_eq!(status(&behind.exchange(&forged).await), "403");
+    assert_eq!(status_code(&trusting.exchange(&forged).await), "403");
 
-    let direct = gateway("10.0.0.0/8", false).await;
+    let untrusting = gateway("10.0.0.0/8", false).await;
     assert_eq!(
-        status(&direct.exchange(&request("203.0.113.9")).await),
+        status_code(&untrusting.exchange(&request("203.0.113.9")).await),
         "403"
     );
 }
 
 #[tokio::test]
 async fn only_trusted_proxies_set_the_client_by_the_proxy_protocol() {
-    let behind = gateway("127.0.0.0/8", true).await;
+    let trusting = gateway("127.0.0.0/8", true).await;
     let with_header = format!("{PROXY_HEADER}{}", request("203.0.113.66"));
-    let response = behind.exchange(&with_header).await;
+    let response = trusting.exchange(&with_header).await;
     // The headers of the request are written by the client, not by the load balancer.
     assert_headers(
         &response,
         &["x-forwarded-for: 203.0.113.9", "x-forwarded-proto: http"],
     );
-    assert_eq!(behind.exchange(&request("203.0.113.9")).await, "");
+    assert_eq!(trusting.exchange(&request("203.0.113.9")).await, "");
 
-    let direct = gateway("10.0.0.0/8", true).await;
-    assert_eq!(status(&direct.exchange(&with_header).await), "400");
+    let untrusting = gateway("10.0.0.0/8", true).await;
+    assert_eq!(status_code(&untrusting.exchange(&with_header).await), "400");
     assert_eq!(
-        status(&direct.exchange(&request("203.0.113.9")).await),
+        status_code(&untrusting.exchange(&request("203.0.113.9")).await),
         "403"
     );
 }
@@ -87,7 +90,7 @@ async fn routes_see_the_forwarded_scheme_of_trusted_proxies_only() {
     for (trusted, expected) in [("127.0.0.0/8", "200"), ("10.0.0.0/8", "404")] {
         let gateway = gateway(trusted, false).await;
         let mut route = HttpRoute {
-            backends: to_web(),
+            backends: web_backend_refs(),
             ..HttpRoute::default()
         };
         let https = ValueMatch::Exact("https".into());
@@ -95,8 +98,11 @@ async fn routes_see_the_forwarded_scheme_of_trusted_proxies_only() {
             .matches
             .headers
             .push(("x-forwarded-proto".into(), https));
-        gateway.serve(vec![route], endpoints(&[echo_server().await.0]));
+        gateway.serve(
+            vec![route],
+            backend_with_endpoints(&[echo_server().await.0]),
+        );
         let response = gateway.exchange(&request("203.0.113.9")).await;
-        assert_eq!(status(&response), expected, "{trusted} is trusted");
+        assert_eq!(status_code(&response), expected, "{trusted} is trusted");
     }
 }

@@ -11,7 +11,7 @@ use kontiki_gateway::{GatewayConfig, GatewayProxy, GatewayProxyOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::{echo_server, endpoints, exchange, status, to_web};
+use crate::{backend_with_endpoints, echo_server, exchange, status_code, web_backend_refs};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n\r\n";
 /// The environment variable that makes the test binary run the proxy. Its value is the root directory.
@@ -34,7 +34,7 @@ fn proxy_process() {
 fn options(run_dir: &Path) -> GatewayProxyOptions {
     let program = std::env::current_exe().expect("this program");
     let mut root = std::ffi::OsString::from(format!("{ROOT_VARIABLE}="));
-    root.push(GatewayProxyOptions::root(run_dir));
+    root.push(GatewayProxyOptions::chroot_dir(run_dir));
     GatewayProxyOptions {
         command: vec![
             "/usr/bin/env".into(),
@@ -55,11 +55,12 @@ async fn the_process_is_replaced_without_a_failed_request() {
         .port();
     let mut config = GatewayConfig::default();
     config.listeners.insert(port, ListenerProtocol::Http);
-    config
-        .backends
-        .insert("web".into(), endpoints(&[echo_server().await.0]));
+    config.backends.insert(
+        "web".into(),
+        backend_with_endpoints(&[echo_server().await.0]),
+    );
     let route = HttpRoute {
-        backends: to_web(),
+        backends: web_backend_refs(),
         ..HttpRoute::default()
     };
     let host = VirtualHost {
@@ -76,9 +77,9 @@ async fn the_process_is_replaced_without_a_failed_request() {
     let pid = || std::fs::read_to_string(dir.path().join("gateway.pid")).unwrap_or_default();
     let tasks = Tasks::default();
     let proxy = GatewayProxy::start(options(dir.path()), &tasks);
-    let refused = proxy.apply(config.clone()).await;
-    assert_eq!(refused.into_iter().collect::<Vec<_>>(), [taken_port]);
-    assert_eq!(status(&exchange(address, GET).await), "200");
+    let unbound_ports = proxy.apply(config.clone()).await;
+    assert_eq!(unbound_ports.into_iter().collect::<Vec<_>>(), [taken_port]);
+    assert_eq!(status_code(&exchange(address, GET).await), "200");
 
     let mut idle = TcpStream::connect(address).await.expect("connected");
     let request = GET.replace("connection: close\r\n", "");
@@ -87,19 +88,19 @@ async fn the_process_is_replaced_without_a_failed_request() {
 
     // Simulates a restart of the supervisor, which then starts a new proxy process. The previous process serves until then.
     tasks.stop().await;
-    assert_eq!(status(&exchange(address, GET).await), "200");
-    let first = pid();
+    assert_eq!(status_code(&exchange(address, GET).await), "200");
+    let first_pid = pid();
     drop(taken);
     let tasks = Tasks::default();
     let proxy = GatewayProxy::start(options(dir.path()), &tasks);
     let load = async {
         for _ in 0..100 {
-            assert_eq!(status(&exchange(address, GET).await), "200");
+            assert_eq!(status_code(&exchange(address, GET).await), "200");
         }
     };
-    let (refused, ()) = tokio::join!(proxy.apply(config), load);
-    assert!(refused.is_empty(), "{refused:?}");
-    assert_ne!(pid(), first);
+    let (unbound_ports, ()) = tokio::join!(proxy.apply(config), load);
+    assert!(unbound_ports.is_empty(), "{unbound_ports:?}");
+    assert_ne!(pid(), first_pid);
     // An idle connection to the previous process serves one more request.
     idle.write_all(request.as_bytes()).await.expect("sent");
     let mut last = String::new();
@@ -110,14 +111,14 @@ async fn the_process_is_replaced_without_a_failed_request() {
     );
 
     // A process that is killed is started again, and connections wait for it.
-    GatewayProxy::remove(dir.path());
+    GatewayProxy::kill_process(dir.path());
     let deadline = Instant::now() + DEADLINE;
-    while status(&exchange(address, GET).await) != "200" {
+    while status_code(&exchange(address, GET).await) != "200" {
         assert!(
             Instant::now() < deadline,
             "the proxy process is not restarted"
         );
     }
     tasks.stop().await;
-    GatewayProxy::remove(dir.path());
+    GatewayProxy::kill_process(dir.path());
 }

@@ -14,11 +14,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use crate::{Gateway, endpoints, to_web};
+use crate::{ProxyUnderTest, backend_with_endpoints, web_backend_refs};
 
 fn route() -> HttpRoute {
     HttpRoute {
-        backends: to_web(),
+        backends: web_backend_refs(),
         ..HttpRoute::default()
     }
 }
@@ -54,10 +54,10 @@ async fn grpc_passes_with_its_trailers() {
             tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
         }
     });
-    let gateway = Gateway::start(ListenerProtocol::Http);
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     let backend = Backend {
         protocol: BackendProtocol::H2c,
-        ..endpoints(&[address])
+        ..backend_with_endpoints(&[address])
     };
     gateway.serve(vec![route()], backend);
 
@@ -107,8 +107,8 @@ async fn a_websocket_passes_bytes_in_both_directions() {
             });
         }
     });
-    let gateway = Gateway::start(ListenerProtocol::Http);
-    gateway.serve(vec![route()], endpoints(&[address]));
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
+    gateway.serve(vec![route()], backend_with_endpoints(&[address]));
     let stream = TcpStream::connect(("127.0.0.1", gateway.port))
         .await
         .expect("connected");
@@ -151,10 +151,12 @@ async fn streams_and_datagrams_reach_their_backend() {
         }
     });
     let start = |protocol, address| {
-        let gateway = Gateway::start(protocol);
+        let gateway = ProxyUnderTest::start(protocol);
         gateway.update(|config| {
-            config.streams.insert(gateway.port, to_web());
-            config.backends.insert("web".into(), endpoints(&[address]));
+            config.streams.insert(gateway.port, web_backend_refs());
+            config
+                .backends
+                .insert("web".into(), backend_with_endpoints(&[address]));
         });
         gateway
     };
@@ -183,8 +185,8 @@ async fn streams_and_datagrams_reach_their_backend() {
 }
 
 #[tokio::test]
-async fn a_udp_client_leaves_an_endpoint_that_was_removed() {
-    let gateway = Gateway::start(ListenerProtocol::Udp);
+async fn a_udp_session_moves_when_its_endpoint_is_removed() {
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Udp);
     let client = UdpSocket::bind("127.0.0.1:0").await.expect("bound");
     let listener = ("127.0.0.1", gateway.port);
     let first = UdpSocket::bind("127.0.0.1:0").await.expect("bound");
@@ -193,8 +195,10 @@ async fn a_udp_client_leaves_an_endpoint_that_was_removed() {
     for endpoint in [&first, &second] {
         let address = endpoint.local_addr().expect("an address");
         gateway.update(|config| {
-            config.streams.insert(gateway.port, to_web());
-            config.backends.insert("web".into(), endpoints(&[address]));
+            config.streams.insert(gateway.port, web_backend_refs());
+            config
+                .backends
+                .insert("web".into(), backend_with_endpoints(&[address]));
         });
         let send_until_received = async {
             let mut buffer = [0; 16];

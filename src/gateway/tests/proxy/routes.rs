@@ -5,7 +5,7 @@ use kontiki_gateway::config::{
     RequestMatch, ValueMatch, VirtualHost,
 };
 
-use crate::{Gateway, echo_server, endpoints, status, to_web};
+use crate::{ProxyUnderTest, backend_with_endpoints, echo_server, status_code, web_backend_refs};
 
 /// A route that adds its name to each request, so that the test can identify it.
 fn route(name: &str, path: PathMatch) -> HttpRoute {
@@ -19,7 +19,7 @@ fn route(name: &str, path: PathMatch) -> HttpRoute {
             ..RequestMatch::default()
         },
         filters: vec![name],
-        backends: to_web(),
+        backends: web_backend_refs(),
         ..HttpRoute::default()
     }
 }
@@ -30,7 +30,7 @@ fn prefix(path: &str) -> PathMatch {
 
 #[tokio::test]
 async fn requests_take_the_first_route_that_matches() {
-    let gateway = Gateway::start(ListenerProtocol::Http);
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     let mut post = route("post", prefix("/api"));
     post.matches.method = Some("POST".into());
     let mut header = route("header", prefix("/api"));
@@ -48,14 +48,14 @@ async fn requests_take_the_first_route_that_matches() {
         route("regex", PathMatch::Regex("(?i)/IMG/[0-9]+$".into())),
         route("api", prefix("/api")),
     ]);
-    gateway.serve(routes, endpoints(&[echo_server().await.0]));
+    gateway.serve(routes, backend_with_endpoints(&[echo_server().await.0]));
     gateway.update(|config| {
         for (hostname, name) in [("shop.example.com", "shop"), ("*.example.com", "wildcard")] {
             let host = VirtualHost {
                 tls: None,
                 routes: vec![route(name, prefix("/"))],
             };
-            config.hosts.insert(gateway.key(hostname), host);
+            config.hosts.insert(gateway.host_key(hostname), host);
         }
     });
     for (line, host, headers, expected) in [
@@ -79,7 +79,7 @@ async fn requests_take_the_first_route_that_matches() {
         let response = gateway.exchange(&request).await;
         let route = response.lines().find_map(|l| l.strip_prefix("x-route: "));
         assert_eq!(
-            route.unwrap_or(status(&response)),
+            route.unwrap_or(status_code(&response)),
             expected,
             "{line} {host} {headers}"
         );
@@ -88,8 +88,8 @@ async fn requests_take_the_first_route_that_matches() {
 
 #[tokio::test]
 async fn filters_answer_or_change_requests() {
-    let gateway = Gateway::start(ListenerProtocol::Http);
-    let with = |path: &str, filter: Filter| {
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
+    let route_with_filter = |path: &str, filter: Filter| {
         let mut route = route("r", PathMatch::Regex(format!("{path}(/|$)(.*)")));
         route.filters.push(filter);
         route
@@ -108,15 +108,15 @@ async fn filters_answer_or_change_requests() {
         users: vec!["ann:{SHA}0DPiKuNIrrVmD8IUCuw1hQxNqZc=".into()],
     };
     let routes = vec![
-        with("/secure", Filter::Redirect(redirect)),
-        with("/old", rewrite),
-        with(
+        route_with_filter("/secure", Filter::Redirect(redirect)),
+        route_with_filter("/old", rewrite),
+        route_with_filter(
             "/private",
             Filter::AllowSources(vec!["10.0.0.0/8".parse().expect("a range")]),
         ),
-        with("/small", Filter::MaxBodySize(3)),
-        with("/users", auth),
-        with("/gone", Filter::Respond(500)),
+        route_with_filter("/small", Filter::MaxBodySize(3)),
+        route_with_filter("/users", auth),
+        route_with_filter("/gone", Filter::Respond(500)),
         HttpRoute {
             matches: RequestMatch {
                 path: prefix("/none"),
@@ -125,7 +125,7 @@ async fn filters_answer_or_change_requests() {
             ..HttpRoute::default()
         },
     ];
-    gateway.serve(routes, endpoints(&[echo_server().await.0]));
+    gateway.serve(routes, backend_with_endpoints(&[echo_server().await.0]));
     for (line, headers, expected, text) in [
         (
             "GET /secure/a?b=c",
@@ -163,29 +163,29 @@ async fn filters_answer_or_change_requests() {
         let request =
             format!("{line} HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n{headers}\r\n");
         let response = gateway.exchange(&request).await;
-        assert_eq!(status(&response), expected, "{line}: {response}");
+        assert_eq!(status_code(&response), expected, "{line}: {response}");
         assert!(response.contains(text), "{line}: {response}");
     }
     let chunked = "POST /small HTTP/1.1\r\nhost: shop\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n5\r\nhello\r\n0\r\n\r\n";
-    assert_eq!(status(&gateway.exchange(chunked).await), "413");
+    assert_eq!(status_code(&gateway.exchange(chunked).await), "413");
 }
 
 #[tokio::test]
 async fn ten_thousand_routes_are_served_and_changed() {
-    let gateway = Gateway::start(ListenerProtocol::Http);
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     let routes = (0..10_000)
         .map(|i| route(&format!("r{i}"), prefix(&format!("/service/{i}"))))
         .collect();
-    gateway.serve(routes, endpoints(&[echo_server().await.0]));
+    gateway.serve(routes, backend_with_endpoints(&[echo_server().await.0]));
     let request = "GET /service/9999/x HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n\r\n";
     assert!(gateway.exchange(request).await.contains("x-route: r9999\n"));
     gateway.update(|config| {
         config
             .hosts
-            .get_mut(&gateway.key(""))
+            .get_mut(&gateway.host_key(""))
             .expect("a host")
             .routes
             .truncate(9999);
     });
-    assert_eq!(status(&gateway.exchange(request).await), "404");
+    assert_eq!(status_code(&gateway.exchange(request).await), "404");
 }

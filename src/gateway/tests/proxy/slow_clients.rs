@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::{Gateway, echo_server, endpoints, status, to_web};
+use crate::{ProxyUnderTest, backend_with_endpoints, echo_server, status_code, web_backend_refs};
 
 /// How far the clock is advanced at a time, and how often at most.
 const STEP: Duration = Duration::from_secs(20);
@@ -32,7 +32,7 @@ const BUFFERED_BYTES_MAX: usize = 64 << 20;
 const WINDOW_BYTES: u32 = 64 << 10;
 
 /// Advances the clock until the future completes.
-pub(crate) async fn eventually<T>(future: impl Future<Output = T>) -> T {
+pub(crate) async fn advance_clock_until<T>(future: impl Future<Output = T>) -> T {
     let mut future = pin!(future);
     for _ in 0..STEPS_MAX {
         if let Ok(output) = timeout(PAUSE, future.as_mut()).await {
@@ -46,35 +46,35 @@ pub(crate) async fn eventually<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// A gateway with one route. As the routes of Ingresses do, it retries, and so buffers short bodies.
-fn gateway(endpoint: std::net::SocketAddr) -> Gateway {
-    let gateway = Gateway::start(ListenerProtocol::Http);
+fn gateway(endpoint: std::net::SocketAddr) -> ProxyUnderTest {
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     let route = HttpRoute {
-        backends: to_web(),
+        backends: web_backend_refs(),
         retries: 1,
         ..HttpRoute::default()
     };
-    gateway.serve(vec![route], endpoints(&[endpoint]));
+    gateway.serve(vec![route], backend_with_endpoints(&[endpoint]));
     gateway
 }
 
-async fn connect(gateway: &Gateway, bytes: &str) -> TcpStream {
+async fn connect(gateway: &ProxyUnderTest, bytes: &str) -> TcpStream {
     let connected = TcpStream::connect(("127.0.0.1", gateway.port)).await;
     let mut stream = connected.expect("connected");
     stream.write_all(bytes.as_bytes()).await.expect("sent");
     stream
 }
 
-async fn until_closed(mut stream: TcpStream) -> String {
+async fn read_until_closed(mut stream: TcpStream) -> String {
     let mut response = Vec::new();
     // The proxy may reset the connection.
-    let _ = eventually(stream.read_to_end(&mut response)).await;
+    let _ = advance_clock_until(stream.read_to_end(&mut response)).await;
     String::from_utf8_lossy(&response).into_owned()
 }
 
 type Http2Sender = SendRequest<BoxBody<Bytes, Infallible>>;
 
 /// Opens an HTTP/2 connection that answers pings. The task ends with the connection.
-async fn connect_http2(gateway: &Gateway) -> (Http2Sender, JoinHandle<hyper::Result<()>>) {
+async fn connect_http2(gateway: &ProxyUnderTest) -> (Http2Sender, JoinHandle<hyper::Result<()>>) {
     let stream = TokioIo::new(connect(gateway, "").await);
     let (sender, connection) = Builder::new(TokioExecutor::new())
         .initial_stream_window_size(WINDOW_BYTES)
@@ -107,7 +107,7 @@ async fn slow_headers_end_the_connection() {
     let (echo, requests) = echo_server().await;
     let gateway = gateway(echo);
     for sent in ["", "PRI * HT", "GET / HTTP/1.1\r\nhost: a\r\nx: "] {
-        until_closed(connect(&gateway, sent).await).await;
+        read_until_closed(connect(&gateway, sent).await).await;
     }
     assert_eq!(requests.load(Ordering::SeqCst), 0);
 }
@@ -121,7 +121,7 @@ async fn a_slow_body_gets_a_timeout() {
     while requests.load(Ordering::SeqCst) == 0 {
         tokio::time::sleep(PAUSE).await;
     }
-    assert_eq!(status(&until_closed(stream).await), "408");
+    assert_eq!(status_code(&read_until_closed(stream).await), "408");
 }
 
 #[tokio::test]
@@ -133,7 +133,13 @@ async fn a_slow_body_over_http2_gets_a_timeout() {
     let slow = sender.send_request(request.body(BoxBody::new(never)).expect("valid"));
     // The proxy has received the slow request when it answers a later one.
     get(&mut sender).await;
-    assert_eq!(eventually(slow).await.expect("a response").status(), 408);
+    assert_eq!(
+        advance_clock_until(slow)
+            .await
+            .expect("a response")
+            .status(),
+        408
+    );
 }
 
 #[tokio::test]
@@ -141,7 +147,7 @@ async fn an_idle_http2_connection_is_closed() {
     let gateway = gateway(echo_server().await.0);
     let (mut sender, connection) = connect_http2(&gateway).await;
     get(&mut sender).await;
-    let _closed = eventually(connection).await.expect("no panic");
+    let _closed = advance_clock_until(connection).await.expect("no panic");
 }
 
 #[tokio::test]
@@ -163,7 +169,7 @@ async fn a_slow_reader_slows_its_backend_down() {
     }
     // The kernel ends such a connection after its user timeout, and the proxy then releases the backend.
     drop(client);
-    eventually(async { while backend.write(&chunk).await.is_ok() {} }).await;
+    advance_clock_until(async { while backend.write(&chunk).await.is_ok() {} }).await;
 }
 
 #[tokio::test]
@@ -185,7 +191,7 @@ async fn an_unread_http2_response_releases_its_backend_and_a_quiet_one_stays() {
     sent.expect("sent");
 
     let (unread, mut backend) = start_response(&mut sender, &listener).await;
-    eventually(async { while backend.write(&burst).await.is_ok() {} }).await;
+    advance_clock_until(async { while backend.write(&burst).await.is_ok() {} }).await;
     assert!(unread.collect().await.is_err(), "the stream is not reset");
 
     quiet_backend.write_all(b"last").await.expect("sent");
@@ -221,7 +227,7 @@ async fn an_unread_http2_response_ends_the_request_body_at_an_http2_backend() {
     gateway.update(|config| {
         let backend = Backend {
             protocol: BackendProtocol::H2c,
-            ..endpoints(&[address])
+            ..backend_with_endpoints(&[address])
         };
         config.backends.insert("web".into(), backend);
     });
@@ -235,5 +241,5 @@ async fn an_unread_http2_response_ends_the_request_body_at_an_http2_backend() {
     let response = sender.send_request(request.expect("valid")).await;
     let _unread = response.expect("a response");
     let body = received.recv().await.expect("a request");
-    assert!(eventually(body.collect()).await.is_err());
+    assert!(advance_clock_until(body.collect()).await.is_err());
 }

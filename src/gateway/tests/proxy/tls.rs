@@ -11,30 +11,31 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::slow_clients::eventually;
-use crate::{Gateway, echo_server, endpoints, status, to_web};
+use crate::slow_clients::advance_clock_until;
+use crate::{ProxyUnderTest, backend_with_endpoints, echo_server, status_code, web_backend_refs};
 
 const GET: &[u8] = b"GET / HTTP/1.1\r\nhost: shop.example.com\r\n\r\n";
 
 struct Certificate {
-    served: TlsCertificate,
+    pem: TlsCertificate,
     der: CertificateDer<'static>,
 }
 
 fn certificate(hostname: &str) -> Certificate {
-    let made = rcgen::generate_simple_self_signed([hostname.to_owned()]).expect("a certificate");
+    let self_signed =
+        rcgen::generate_simple_self_signed([hostname.to_owned()]).expect("a certificate");
     Certificate {
-        served: TlsCertificate {
-            chain_pem: made.cert.pem(),
-            key_pem: made.signing_key.serialize_pem(),
+        pem: TlsCertificate {
+            chain_pem: self_signed.cert.pem(),
+            key_pem: self_signed.signing_key.serialize_pem(),
         },
-        der: made.cert.der().clone(),
+        der: self_signed.cert.der().clone(),
     }
 }
 
 fn host(tls: TlsMode) -> VirtualHost {
     let route = HttpRoute {
-        backends: to_web(),
+        backends: web_backend_refs(),
         ..HttpRoute::default()
     };
     VirtualHost {
@@ -84,26 +85,32 @@ async fn get(stream: &mut TlsStream<TcpStream>) -> String {
 
 #[tokio::test]
 async fn a_new_certificate_serves_new_connections_and_interrupts_none() {
-    let gateway = Gateway::start(ListenerProtocol::Tls);
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Tls);
     let (old, new) = (
         certificate("shop.example.com"),
         certificate("shop.example.com"),
     );
     let serve = |certificate: &Certificate| {
         gateway.update(|config| {
-            let tls = TlsMode::Terminate(certificate.served.clone());
+            let tls = TlsMode::Terminate(certificate.pem.clone());
             config
                 .hosts
-                .insert(gateway.key("shop.example.com"), host(tls));
+                .insert(gateway.host_key("shop.example.com"), host(tls));
         });
     };
     let echo = echo_server().await.0;
-    gateway.update(|config| drop(config.backends.insert("web".into(), endpoints(&[echo]))));
+    gateway.update(|config| {
+        drop(
+            config
+                .backends
+                .insert("web".into(), backend_with_endpoints(&[echo])),
+        )
+    });
     serve(&old);
     let mut early = connect(gateway.port, "shop.example.com", &[&old])
         .await
         .expect("the old certificate");
-    assert_eq!(status(&get(&mut early).await), "200");
+    assert_eq!(status_code(&get(&mut early).await), "200");
 
     let is_changed = AtomicBool::new(false);
     let load = async {
@@ -111,7 +118,7 @@ async fn a_new_certificate_serves_new_connections_and_interrupts_none() {
             let mut stream = connect(gateway.port, "shop.example.com", &[&old, &new])
                 .await
                 .expect("the old or the new certificate");
-            assert_eq!(status(&get(&mut stream).await), "200", "round {round}");
+            assert_eq!(status_code(&get(&mut stream).await), "200", "round {round}");
             if is_changed.load(Ordering::SeqCst) && round > 20 {
                 return;
             }
@@ -129,43 +136,45 @@ async fn a_new_certificate_serves_new_connections_and_interrupts_none() {
     connect(gateway.port, "shop.example.com", &[&new])
         .await
         .expect("the new certificate");
-    assert_eq!(status(&get(&mut early).await), "200");
+    assert_eq!(status_code(&get(&mut early).await), "200");
 }
 
 #[tokio::test]
-async fn hosts_have_their_own_tls() {
-    let gateway = Gateway::start(ListenerProtocol::Tls);
-    let behind = Gateway::start(ListenerProtocol::Tls);
+async fn the_sni_hostname_selects_termination_passthrough_or_an_alert() {
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Tls);
+    let passthrough_backend = ProxyUnderTest::start(ListenerProtocol::Tls);
     let (shop, inner) = (
         certificate("shop.example.com"),
         certificate("inner.example.com"),
     );
     let echo = echo_server().await.0;
-    behind.update(|config| {
-        config.backends.insert("web".into(), endpoints(&[echo]));
+    passthrough_backend.update(|config| {
+        config
+            .backends
+            .insert("web".into(), backend_with_endpoints(&[echo]));
         config.hosts.insert(
-            behind.key("inner.example.com"),
-            host(TlsMode::Terminate(inner.served.clone())),
+            passthrough_backend.host_key("inner.example.com"),
+            host(TlsMode::Terminate(inner.pem.clone())),
         );
     });
-    let mut broken = shop.served.clone();
+    let mut broken = shop.pem.clone();
     broken.key_pem = "garbage".into();
     gateway.update(|config| {
         config.backends.insert(
             "web".into(),
-            endpoints(&[([127, 0, 0, 1], behind.port).into()]),
+            backend_with_endpoints(&[([127, 0, 0, 1], passthrough_backend.port).into()]),
         );
         config.hosts.insert(
-            gateway.key("shop.example.com"),
-            host(TlsMode::Terminate(shop.served.clone())),
+            gateway.host_key("shop.example.com"),
+            host(TlsMode::Terminate(shop.pem.clone())),
         );
         config.hosts.insert(
-            gateway.key("broken.example.com"),
+            gateway.host_key("broken.example.com"),
             host(TlsMode::Terminate(broken)),
         );
         config.hosts.insert(
-            gateway.key("inner.example.com"),
-            host(TlsMode::Passthrough(to_web())),
+            gateway.host_key("inner.example.com"),
+            host(TlsMode::Passthrough(web_backend_refs())),
         );
     });
     connect(gateway.port, "shop.example.com", &[&shop])
@@ -190,15 +199,15 @@ async fn hosts_have_their_own_tls() {
 
 #[tokio::test]
 async fn a_client_that_negotiates_http2_and_stays_silent_is_disconnected() {
-    let gateway = Gateway::start(ListenerProtocol::Tls);
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Tls);
     let certificate = certificate("shop");
-    let tls = TlsMode::Terminate(certificate.served.clone());
-    gateway.update(|config| drop(config.hosts.insert(gateway.key("shop"), host(tls))));
+    let tls = TlsMode::Terminate(certificate.pem.clone());
+    gateway.update(|config| drop(config.hosts.insert(gateway.host_key("shop"), host(tls))));
     let connected =
         connect_with_alpn(gateway.port, "shop", &[&certificate], vec![b"h2".into()]).await;
     let mut stream = connected.expect("connected");
     // The proxy sends its settings after the handshake.
     stream.read_u8().await.expect("the first frame");
     // The proxy closes the connection without a TLS alert.
-    let _ = eventually(stream.read_to_end(&mut Vec::new())).await;
+    let _ = advance_clock_until(stream.read_to_end(&mut Vec::new())).await;
 }

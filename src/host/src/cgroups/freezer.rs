@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use super::{CgroupError, FakeCgroups, KernelCgroups, failed};
+use super::{CgroupError, FakeCgroups, KernelCgroups, cgroup_error};
 
 /// Freezes and thaws cgroups.
 pub trait Freezer {
@@ -27,7 +27,7 @@ impl KernelCgroups {
 impl Freezer for KernelCgroups {
     fn set_frozen(&self, path: &str, is_frozen: bool) -> Result<(), CgroupError> {
         let hierarchy = self.freezer_dir("");
-        fs::metadata(&hierarchy).map_err(failed("find the freezer", &hierarchy))?;
+        fs::metadata(&hierarchy).map_err(cgroup_error("find the freezer", &hierarchy))?;
         let (name, value) = match (self.unified, is_frozen) {
             (true, true) => ("cgroup.freeze", "1"),
             (true, false) => ("cgroup.freeze", "0"),
@@ -37,7 +37,7 @@ impl Freezer for KernelCgroups {
         let dir = self.freezer_dir(path);
         let file = dir.join(name);
         match fs::write(&file, value) {
-            Err(e) if dir.exists() => Err(failed("write", &file)(e)),
+            Err(e) if dir.exists() => Err(cgroup_error("write", &file)(e)),
             _ => Ok(()),
         }
     }
@@ -88,7 +88,7 @@ mod tests {
         fs::create_dir_all(&container).expect("created");
         let mut child = Command::new("sleep").arg("600").spawn().expect("started");
         fs::write(container.join("cgroup.procs"), child.id().to_string()).expect("moved");
-        let until = |condition: &dyn Fn() -> bool| {
+        let wait_until = |condition: &dyn Fn() -> bool| {
             let deadline = Instant::now() + Duration::from_secs(30);
             while !condition() {
                 assert!(Instant::now() < deadline, "not in time");
@@ -98,9 +98,9 @@ mod tests {
         for is_frozen in [true, false, true] {
             assert_eq!(groups.exists_and_is_not_frozen(&path), is_frozen);
             groups.set_frozen(&path, is_frozen).expect("written");
-            until(&|| groups.exists_and_is_not_frozen(&path) != is_frozen);
+            wait_until(&|| groups.exists_and_is_not_frozen(&path) != is_frozen);
         }
-        until(&|| groups.remove(&path).is_ok());
+        wait_until(&|| groups.remove(&path).is_ok());
         assert!(!child.wait().expect("it was killed").success());
     }
 }

@@ -45,7 +45,7 @@ pub struct CgroupUsage {
     /// Swap space.
     pub swap_bytes: u64,
     /// How often the memory limit was hit.
-    pub memory_failures: u64,
+    pub memory_limit_hits: u64,
     /// Processes that were killed for lack of memory.
     pub oom_kills: u64,
     /// Processes and threads.
@@ -83,12 +83,12 @@ impl CgroupUsage {
 }
 
 /// Reads a file with one number. A missing file counts as 0.
-fn number(path: &Path) -> u64 {
-    limit(path).unwrap_or(0)
+fn read_number(path: &Path) -> u64 {
+    read_limit(path).unwrap_or(0)
 }
 
 /// Reads a file with a limit. Returns `None` for unlimited, which is `max` in v2, and -1 or the largest number of pages in v1.
-fn limit(path: &Path) -> Option<u64> {
+fn read_limit(path: &Path) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     text.trim().parse().ok().filter(|n| *n < UNLIMITED_V1_MIN)
 }
@@ -121,7 +121,7 @@ impl KernelCgroups {
     }
 
     /// Returns the PID of any process directly in the cgroup, excluding its children.
-    pub(super) fn read_process(&self, path: &str) -> Option<u32> {
+    pub(super) fn read_any_pid(&self, path: &str) -> Option<u32> {
         self.directories(path).iter().find_map(|dir| {
             let procs = fs::read_to_string(dir.join("cgroup.procs")).ok()?;
             // 0 stands for a process of another PID namespace.
@@ -145,19 +145,19 @@ fn usage_v2(dir: &Path) -> CgroupUsage {
         cpu_periods: cpu.get("nr_periods"),
         cpu_throttled_periods: cpu.get("nr_throttled"),
         cpu_throttled_nanos: nanos("throttled_usec"),
-        memory_bytes: number(&dir.join("memory.current")),
-        memory_peak_bytes: number(&dir.join("memory.peak")),
+        memory_bytes: read_number(&dir.join("memory.current")),
+        memory_peak_bytes: read_number(&dir.join("memory.peak")),
         rss_bytes: memory.get("anon"),
         cache_bytes: memory.get("file"),
         mapped_file_bytes: memory.get("file_mapped"),
         active_file_bytes: memory.get("active_file"),
         inactive_file_bytes: memory.get("inactive_file"),
-        swap_bytes: number(&dir.join("memory.swap.current")),
-        memory_failures: events.get("max"),
+        swap_bytes: read_number(&dir.join("memory.swap.current")),
+        memory_limit_hits: events.get("max"),
         oom_kills: events.get("oom_kill"),
-        tasks: number(&dir.join("pids.current")),
-        memory_limit_bytes: limit(&dir.join("memory.max")),
-        swap_limit_bytes: limit(&dir.join("memory.swap.max")),
+        tasks: read_number(&dir.join("pids.current")),
+        memory_limit_bytes: read_limit(&dir.join("memory.max")),
+        swap_limit_bytes: read_limit(&dir.join("memory.swap.max")),
         cpu_quota_us: quota.parse().ok(),
         cpu_period_us: period.parse().unwrap_or(0),
         io: io_v2(&fs::read_to_string(dir.join("io.stat")).unwrap_or_default()),
@@ -190,36 +190,36 @@ fn usage_v1(dir: &dyn Fn(&str) -> PathBuf) -> CgroupUsage {
     let memory_dir = dir("memory");
     let memory = KeyedValues::read(&memory_dir.join("memory.stat"));
     let events = KeyedValues::read(&memory_dir.join("memory.oom_control"));
-    let memory_limit_bytes = limit(&memory_dir.join("memory.limit_in_bytes"));
+    let memory_limit_bytes = read_limit(&memory_dir.join("memory.limit_in_bytes"));
     let file = |name: &str| {
         let path = dir("blkio").join(format!("blkio.throttle.{name}_recursive"));
         fs::read_to_string(path).unwrap_or_default()
     };
     CgroupUsage {
-        cpu_nanos: number(&dir("cpuacct").join("cpuacct.usage")),
+        cpu_nanos: read_number(&dir("cpuacct").join("cpuacct.usage")),
         cpu_user_nanos: time.get("user").saturating_mul(NANOS_PER_TICK),
         cpu_system_nanos: time.get("system").saturating_mul(NANOS_PER_TICK),
         cpu_periods: cpu.get("nr_periods"),
         cpu_throttled_periods: cpu.get("nr_throttled"),
         cpu_throttled_nanos: cpu.get("throttled_time"),
-        memory_bytes: number(&memory_dir.join("memory.usage_in_bytes")),
-        memory_peak_bytes: number(&memory_dir.join("memory.max_usage_in_bytes")),
+        memory_bytes: read_number(&memory_dir.join("memory.usage_in_bytes")),
+        memory_peak_bytes: read_number(&memory_dir.join("memory.max_usage_in_bytes")),
         rss_bytes: memory.get("total_rss"),
         cache_bytes: memory.get("total_cache"),
         mapped_file_bytes: memory.get("total_mapped_file"),
         active_file_bytes: memory.get("total_active_file"),
         inactive_file_bytes: memory.get("total_inactive_file"),
         swap_bytes: memory.get("total_swap"),
-        memory_failures: number(&memory_dir.join("memory.failcnt")),
+        memory_limit_hits: read_number(&memory_dir.join("memory.failcnt")),
         oom_kills: events.get("oom_kill"),
-        tasks: number(&dir("pids").join("pids.current")),
+        tasks: read_number(&dir("pids").join("pids.current")),
         memory_limit_bytes,
         // v1 limits the sum of memory and swap space.
-        swap_limit_bytes: limit(&memory_dir.join("memory.memsw.limit_in_bytes"))
+        swap_limit_bytes: read_limit(&memory_dir.join("memory.memsw.limit_in_bytes"))
             .zip(memory_limit_bytes)
             .map(|(both, memory)| both.saturating_sub(memory)),
-        cpu_quota_us: limit(&dir("cpu").join("cpu.cfs_quota_us")),
-        cpu_period_us: number(&dir("cpu").join("cpu.cfs_period_us")),
+        cpu_quota_us: read_limit(&dir("cpu").join("cpu.cfs_quota_us")),
+        cpu_period_us: read_number(&dir("cpu").join("cpu.cfs_period_us")),
         io: io_v1(&file("io_service_bytes"), &file("io_serviced")),
     }
 }
@@ -339,10 +339,10 @@ mod tests {
         };
         assert_eq!(want.working_set_bytes(), 600);
         for root in [&v1, &v2] {
-            let groups = KernelCgroups::at(root.path());
+            let groups = KernelCgroups::with_root(root.path());
             assert_eq!(groups.read_usage("/p"), Some(want.clone()));
             assert_eq!(groups.read_usage("/gone"), None);
-            assert_eq!(groups.read_process("/p"), Some(42));
+            assert_eq!(groups.read_any_pid("/p"), Some(42));
         }
     }
 }

@@ -172,25 +172,20 @@ impl Vxlans for FakeLinks {
         Ok(())
     }
 
-    async fn forwarding(&self, link: &str) -> Result<BTreeMap<Mac, IpAddr>, LinkError> {
+    async fn fdb_entries(&self, link: &str) -> Result<BTreeMap<Mac, IpAddr>, LinkError> {
         let state = self.0.lock();
         let link_entries = state.forwarding.iter().filter(|((l, _), _)| l == link);
         Ok(link_entries.map(|((_, mac), to)| (*mac, *to)).collect())
     }
 
-    async fn ensure_forwarding(
-        &self,
-        link: &str,
-        to: Mac,
-        remote: IpAddr,
-    ) -> Result<(), LinkError> {
+    async fn ensure_fdb_entry(&self, link: &str, to: Mac, remote: IpAddr) -> Result<(), LinkError> {
         self.check_exists(link)?;
         let key = (link.to_owned(), to);
         self.0.lock().forwarding.insert(key, remote);
         Ok(())
     }
 
-    async fn remove_forwarding(&self, link: &str, to: Mac) -> Result<(), LinkError> {
+    async fn remove_fdb_entry(&self, link: &str, to: Mac) -> Result<(), LinkError> {
         self.0.lock().forwarding.remove(&(link.to_owned(), to));
         Ok(())
     }

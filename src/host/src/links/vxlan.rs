@@ -56,14 +56,13 @@ pub trait Vxlans: Send + Sync + 'static {
     async fn ensure_vxlan(&self, vxlan: &Vxlan) -> Result<(), LinkError>;
 
     /// The forwarding database (FDB) of a link: the remote host of each MAC address.
-    async fn forwarding(&self, link: &str) -> Result<BTreeMap<Mac, IpAddr>, LinkError>;
+    async fn fdb_entries(&self, link: &str) -> Result<BTreeMap<Mac, IpAddr>, LinkError>;
 
     /// Adds or replaces a forwarding entry.
-    async fn ensure_forwarding(&self, link: &str, to: Mac, remote: IpAddr)
-    -> Result<(), LinkError>;
+    async fn ensure_fdb_entry(&self, link: &str, to: Mac, remote: IpAddr) -> Result<(), LinkError>;
 
     /// Removes a forwarding entry.
-    async fn remove_forwarding(&self, link: &str, to: Mac) -> Result<(), LinkError>;
+    async fn remove_fdb_entry(&self, link: &str, to: Mac) -> Result<(), LinkError>;
 
     /// The permanent neighbour entries of a link in a family.
     async fn neighbours(

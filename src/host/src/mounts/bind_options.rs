@@ -60,7 +60,7 @@ impl BindOptions {
     }
 
     /// The flags for the remount of a mount that has the flags `current`.
-    pub(super) fn flags(self, current: StatVfsMountFlags) -> MountFlags {
+    pub(super) fn remount_flags(self, current: StatVfsMountFlags) -> MountFlags {
         let kept = RESTRICTIONS.iter().filter(|(f, _)| current.contains(*f));
         kept.fold(self.0 | MountFlags::BIND, |all, (_, flag)| all | *flag)
     }

@@ -19,7 +19,7 @@ fn hosts() -> [NetworkNamespace; 2] {
     let hosts = [NetworkNamespace::new("one"), NetworkNamespace::new("two")];
     let [one, two] = &hosts;
     for host in &hosts {
-        host.inside(|| {
+        host.run_inside(|| {
             std::fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "0").expect("a setting");
         });
     }
@@ -56,7 +56,7 @@ fn link(host: &NetworkNamespace) -> Link {
     link.expect("netlink responds").expect("the link exists")
 }
 
-fn add_temporary(host: &NetworkNamespace, address: IpAddr, seconds: u64) {
+fn add_temporary_address(host: &NetworkNamespace, address: IpAddr, seconds: u64) {
     let added = host.block_on(|| async move {
         let tasks = Tasks::default();
         let links = RtLinks::open(&tasks).expect("a netlink socket");
@@ -72,9 +72,10 @@ fn add_temporary(host: &NetworkNamespace, address: IpAddr, seconds: u64) {
 #[test]
 fn an_address_is_found_announced_and_removed_by_the_kernel() {
     let [one, two] = hosts();
-    let own = link(&one);
+    let link_of_one = link(&one);
     let probe = |address, timeout| {
-        let answer = one.inside(|| PacketNeighbours::open().probe(&own, address, timeout));
+        let answer =
+            one.run_inside(|| PacketNeighbours::open().probe(&link_of_one, address, timeout));
         answer.expect("the probe is sent")
     };
     for (address, remote, source) in [
@@ -83,7 +84,7 @@ fn an_address_is_found_announced_and_removed_by_the_kernel() {
     ] {
         let ip: IpAddr = address.parse().expect("valid");
         assert_eq!(probe(ip, Duration::from_millis(50)), None);
-        add_temporary(&two, ip, 3600);
+        add_temporary_address(&two, ip, 3600);
         // The kernel joins the multicast group of a new IPv6 address with a delay, and misses earlier probes.
         eventually("the neighbour answers", || {
             probe(ip, Duration::from_millis(200)) == Some(mac(2))
@@ -91,7 +92,7 @@ fn an_address_is_found_announced_and_removed_by_the_kernel() {
         let route = two.ip(&format!("route get {remote}"));
         assert!(route.contains(&format!("src {source} ")), "{route}");
         // The lifetime of the last renewal applies.
-        add_temporary(&two, ip, 1);
+        add_temporary_address(&two, ip, 1);
         let has_address = || two.ip("-br addr").contains(address);
         eventually("the address is removed", || !has_address());
 
@@ -99,11 +100,12 @@ fn an_address_is_found_announced_and_removed_by_the_kernel() {
             "neigh replace {address} lladdr {} dev {LINK} nud reachable",
             mac(9)
         ));
-        let new = format!("lladdr {}", mac(1));
+        let new_entry = format!("lladdr {}", mac(1));
         eventually("the neighbour knows the new owner", || {
-            let announced = one.inside(|| PacketNeighbours::open().announce(&own, ip));
+            let announced = one.run_inside(|| PacketNeighbours::open().announce(&link_of_one, ip));
             announced.expect("sent");
-            two.ip(&format!("neigh show {address}")).contains(&new)
+            two.ip(&format!("neigh show {address}"))
+                .contains(&new_entry)
         });
     }
 }

@@ -140,9 +140,9 @@ impl fmt::Display for Element {
 }
 
 /// The nft commands that delete and then add these elements.
-pub fn commands(table: &str, delete: &[Element], add: &[Element]) -> String {
+pub fn to_commands(table: &str, delete: &[Element], add: &[Element]) -> String {
     let mut out = String::new();
-    let mut put = |verb: &str, elements: &[Element], text: fn(&Element) -> String| {
+    let mut append = |verb: &str, elements: &[Element], text: fn(&Element) -> String| {
         for chunk in elements
             .chunk_by(|a, b| a.set == b.set)
             .flat_map(|same| same.chunks(ELEMENTS_PER_MESSAGE))
@@ -152,8 +152,8 @@ pub fn commands(table: &str, delete: &[Element], add: &[Element]) -> String {
             out.push_str(&format!("{verb} element {table} {set} {{ {list} }}\n"));
         }
     };
-    put("delete", delete, Element::key_text);
-    put("add", add, Element::to_string);
+    append("delete", delete, Element::key_text);
+    append("add", add, Element::to_string);
     out
 }
 
@@ -198,7 +198,7 @@ fn batch(family: IpFamily, table: &str, delete: &[Element], add: &[Element]) -> 
         IpFamily::V6 => NetfilterProtoFamily::IPv6,
     };
     let mut out = Vec::new();
-    let mut put = |flags: u16, message: NetfilterMessage| {
+    let mut append = |flags: u16, message: NetfilterMessage| {
         let mut message = NetlinkMessage::from(message);
         message.header.flags = NLM_F_REQUEST | flags;
         message.finalize();
@@ -210,7 +210,7 @@ fn batch(family: IpFamily, table: &str, delete: &[Element], add: &[Element]) -> 
         let family = NetfilterProtoFamily::Unspec;
         NetfilterMessage::new(NetfilterHeader::new(family, 0, SUBSYSTEM), inner)
     };
-    put(0, batch_message(ControlMessage::BatchBegin));
+    append(0, batch_message(ControlMessage::BatchBegin));
     let changes = [(delete, false), (add, true)];
     let parts: Vec<(&[Element], bool)> = changes
         .iter()
@@ -238,9 +238,9 @@ fn batch(family: IpFamily, table: &str, delete: &[Element], add: &[Element]) -> 
         // The kernel acknowledges only messages with this flag. The last message is acknowledged for the whole batch.
         let ack = if i + 1 == parts.len() { NLM_F_ACK } else { 0 };
         let header = NetfilterHeader::new(family, 0, 0);
-        put(create | ack, NetfilterMessage::new(header, message));
+        append(create | ack, NetfilterMessage::new(header, message));
     }
-    put(0, batch_message(ControlMessage::BatchEnd));
+    append(0, batch_message(ControlMessage::BatchEnd));
     out
 }
 
@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn elements_are_formatted_as_nft_commands() {
         let target = Value::Fields(vec![Field::Ip([10, 0, 0, 1].into()), Field::Port(8080)]);
-        let text = commands(
+        let text = to_commands(
             "ip t",
             &[element("a", 1, Value::Drop)],
             &[

@@ -31,7 +31,7 @@ type Tables = BTreeMap<String, FakeTable>;
 #[derive(Debug, Default)]
 pub struct FakeNft {
     tables: Mutex<Tables>,
-    failures: Mutex<u32>,
+    pending_failures: Mutex<u32>,
     transactions: Mutex<Vec<String>>,
 }
 
@@ -48,11 +48,11 @@ impl FakeNft {
 
     /// Makes the next `count` transactions fail.
     pub fn fail_next(&self, count: u32) {
-        *self.failures.lock() = count;
+        *self.pending_failures.lock() = count;
     }
 }
 
-fn refused(stderr: String) -> NftError {
+fn nft_failure(stderr: String) -> NftError {
     NftError::Command(CommandError::Failed {
         program: "nft",
         stderr,
@@ -75,7 +75,7 @@ fn references(text: &str) -> impl Iterator<Item = &str> {
 }
 
 impl FakeTable {
-    fn has(&self, name: &str) -> bool {
+    fn has_object(&self, name: &str) -> bool {
         self.chains.contains_key(name)
             || self.maps.contains_key(name)
             || self.sets.contains_key(name)
@@ -90,7 +90,7 @@ impl FakeTable {
     }
 
     fn check_references(&self, text: &str) -> Result<(), String> {
-        match references(text).find(|r| !self.has(r)) {
+        match references(text).find(|r| !self.has_object(r)) {
             Some(missing) => Err(format!("{missing}: No such file or directory")),
             None => Ok(()),
         }
@@ -140,7 +140,7 @@ impl FakeTable {
         }
     }
 
-    fn elements(&mut self, add: bool, name: &str, rest: &str) -> Result<(), String> {
+    fn change_elements(&mut self, add: bool, name: &str, rest: &str) -> Result<(), String> {
         let list = rest.trim().trim_start_matches('{').trim_end_matches('}');
         for element in list.split(',').map(str::trim).filter(|e| !e.is_empty()) {
             let (key, value) = element.split_once(" : ").unwrap_or((element, ""));
@@ -199,7 +199,7 @@ fn execute(tables: &mut Tables, line: &str) -> Result<(), String> {
             chain.push(rest.to_owned());
             Ok(())
         }
-        ("add" | "delete", "element") => objects.elements(verb == "add", name, rest),
+        ("add" | "delete", "element") => objects.change_elements(verb == "add", name, rest),
         ("add", _) => objects.declare(kind, name, rest),
         ("flush", _) => objects.flush(kind, name),
         ("delete", _) => objects.delete(kind, name),
@@ -211,34 +211,39 @@ fn execute(tables: &mut Tables, line: &str) -> Result<(), String> {
 impl Nft for FakeNft {
     async fn run(&self, commands: &str) -> Result<(), NftError> {
         {
-            let mut failures = self.failures.lock();
+            let mut failures = self.pending_failures.lock();
             if *failures > 0 {
                 *failures -= 1;
-                return Err(refused("injected failure".into()));
+                return Err(nft_failure("injected failure".into()));
             }
         }
         let mut tables = self.tables.lock();
         let mut next = tables.clone();
         for line in commands.lines().map(str::trim).filter(|l| !l.is_empty()) {
-            execute(&mut next, line).map_err(refused)?;
+            execute(&mut next, line).map_err(nft_failure)?;
         }
         *tables = next;
         self.transactions.lock().push(commands.to_owned());
         Ok(())
     }
 
-    async fn elements(
+    async fn change_elements(
         &self,
         family: IpFamily,
         name: &str,
         delete: &[Element],
         add: &[Element],
     ) -> Result<(), NftError> {
-        let commands = elements::commands(&super::table(family, name), delete, add);
+        let commands =
+            elements::to_commands(&super::qualified_table_name(family, name), delete, add);
         self.run(&commands).await
     }
 
-    async fn names(&self, family: &str, table: &str) -> Result<Option<TableObjectNames>, NftError> {
+    async fn object_names(
+        &self,
+        family: &str,
+        table: &str,
+    ) -> Result<Option<TableObjectNames>, NftError> {
         Ok(self.table(family, table).map(|t| TableObjectNames {
             chains: t.chains.into_keys().collect(),
             maps: t.maps.into_keys().collect(),

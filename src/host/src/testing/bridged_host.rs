@@ -49,7 +49,7 @@ impl BridgedHost {
             NetworkNamespace::new("node"),
             NetworkNamespace::new("external"),
         );
-        host.inside(|| {
+        host.run_inside(|| {
             for name in ["ipv4/ip_forward", "bridge/bridge-nf-call-iptables"] {
                 std::fs::write(format!("/proc/sys/net/{name}"), "1").expect("a setting");
             }
@@ -100,7 +100,7 @@ impl BridgedHost {
         for ns in self.members.iter().chain([&self.host, &self.external]) {
             ns.enable_ipv6();
         }
-        self.host.inside(|| {
+        self.host.run_inside(|| {
             for name in [
                 "ipv6/conf/all/forwarding",
                 "bridge/bridge-nf-call-ip6tables",

@@ -13,11 +13,11 @@ fn service(n: u32) -> Service {
     Service::new((Protocol::Tcp, SocketAddr::from((ip, 80))), Scheduler::RR)
 }
 
-fn creations(range: std::ops::Range<u32>) -> Vec<Command> {
+fn create_commands(range: std::ops::Range<u32>) -> Vec<Command> {
     range.map(|n| Command::CreateService(service(n))).collect()
 }
 
-async fn connected() -> (Kernel, Ipvs) {
+async fn connect_to_fake_kernel() -> (Kernel, Ipvs) {
     let kernel = Kernel::default();
     let ipvs = kernel.connect().await.expect("it has IPVS");
     (kernel, ipvs)
@@ -31,10 +31,12 @@ async fn a_kernel_without_ipvs_is_reported_as_unavailable() {
 
 #[tokio::test]
 async fn a_list_that_changes_while_it_is_read_is_read_again() {
-    let (kernel, ipvs) = connected().await;
-    ipvs.run_all(&creations(0..300)).await.expect("new ones");
+    let (kernel, ipvs) = connect_to_fake_kernel().await;
+    ipvs.run_all(&create_commands(0..300))
+        .await
+        .expect("new ones");
     // Deleting a service from the first part of the dump shifts the rest, so the dump skips the service at the boundary between the parts.
-    kernel.faults(|f| {
+    kernel.inject_faults(|f| {
         f.changes_between_parts = [
             Command::DeleteService(service(5).key),
             Command::CreateService(service(1000)),
@@ -64,18 +66,21 @@ async fn a_list_that_changes_while_it_is_read_is_read_again() {
         0 => Command::CreateService(first.clone()),
         _ => Command::DeleteService(first.key),
     });
-    kernel.faults(|f| f.changes_between_parts = changes.collect());
+    kernel.inject_faults(|f| f.changes_between_parts = changes.collect());
     let result = ipvs.services().await;
     assert!(matches!(result, Err(Error::ConcurrentChanges { .. })));
 }
 
 #[tokio::test]
 async fn lost_answers_are_errors_and_the_connection_stays_usable() {
-    let (kernel, ipvs) = connected().await;
-    kernel.faults(|f| f.lost_answers = 1);
-    let error = ipvs.run_all(&creations(0..100)).await.expect_err("lost");
+    let (kernel, ipvs) = connect_to_fake_kernel().await;
+    kernel.inject_faults(|f| f.lost_replies = 1);
+    let error = ipvs
+        .run_all(&create_commands(0..100))
+        .await
+        .expect_err("lost");
     assert_eq!(error.failures.len(), 100, "{error}");
-    assert!(matches!(error.failures[0].error, Error::AnswerLost { .. }));
+    assert!(matches!(error.failures[0].error, Error::ReplyLost { .. }));
     // The first of the two datagrams was executed, and the second was never sent.
     assert_eq!(
         ipvs.services().await.expect("listed").len(),
@@ -85,8 +90,10 @@ async fn lost_answers_are_errors_and_the_connection_stays_usable() {
 
 #[tokio::test]
 async fn a_dropped_future_leaves_a_usable_connection() {
-    let (_, ipvs) = connected().await;
-    ipvs.run_all(&creations(0..300)).await.expect("new ones");
+    let (_, ipvs) = connect_to_fake_kernel().await;
+    ipvs.run_all(&create_commands(0..300))
+        .await
+        .expect("new ones");
     for polls in 1..10 {
         let mut list = Box::pin(ipvs.services());
         let mut context = Context::from_waker(Waker::noop());

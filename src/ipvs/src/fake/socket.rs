@@ -30,7 +30,7 @@ pub(crate) struct Socket {
 
 #[derive(Debug, Default)]
 struct Inbox {
-    answers: VecDeque<Vec<u8>>,
+    replies: VecDeque<Vec<u8>>,
     /// The list that is being sent, if any. The next part is encoded when the previous one has been received.
     dump: Option<Dump>,
     is_overrun: bool,
@@ -62,13 +62,13 @@ impl Socket {
                 Body::Message {
                     command,
                     attributes,
-                } => self.message(&frame, command, attributes),
-                Body::End(_) | Body::Nothing => Ok(()),
+                } => self.handle_message(&frame, command, attributes),
+                Body::End(_) | Body::Noop => Ok(()),
             };
             let wants_answer = frame.flags & NLM_F_ACK != 0;
             if result.is_err() || wants_answer {
                 let code = result.err().map_or(0, |e| -e.raw_os_error());
-                self.answer(|w| {
+                self.queue_reply(|w| {
                     w.frame(NLMSG_ERROR, 0, frame.sequence, |w| {
                         w.raw(&code.to_ne_bytes());
                         // The header of the acknowledged message.
@@ -80,20 +80,20 @@ impl Socket {
         Ok(())
     }
 
-    fn answer(&self, write: impl FnOnce(&mut Writer)) {
+    fn queue_reply(&self, write: impl FnOnce(&mut Writer)) {
         let mut writer = Writer::default();
         write(&mut writer);
         let mut inbox = self.inbox.lock();
         #[cfg(test)]
         {
-            let lost = &mut self.kernel.0.lock().faults.lost_answers;
+            let lost = &mut self.kernel.0.lock().faults.lost_replies;
             if *lost > 0 {
                 *lost -= 1;
                 inbox.is_overrun = true;
                 return;
             }
         }
-        inbox.answers.push_back(writer.bytes().to_vec());
+        inbox.replies.push_back(writer.bytes().to_vec());
     }
 
     /// Receives the next answer. If there is none, Linux would wait forever; here it is an error.
@@ -101,19 +101,24 @@ impl Socket {
         if std::mem::take(&mut self.inbox.lock().is_overrun) {
             return Err(Errno::NOBUFS.into());
         }
-        let next = self.inbox.lock().answers.pop_front();
+        let next = self.inbox.lock().replies.pop_front();
         let next = next.ok_or_else(|| io::Error::other("there is no answer to receive"))?;
         buffer.extend_from_slice(&next);
         let dump = self.inbox.lock().dump.take();
         if let Some(dump) = dump {
             #[cfg(test)]
             self.kernel.apply_concurrent_change();
-            self.send_part(dump);
+            self.queue_dump_part(dump);
         }
         Ok(())
     }
 
-    fn message(&self, frame: &Frame<'_>, id: u8, attributes: Value<'_>) -> Result<(), Errno> {
+    fn handle_message(
+        &self,
+        frame: &Frame<'_>,
+        id: u8,
+        attributes: Value<'_>,
+    ) -> Result<(), Errno> {
         match frame.kind {
             CONTROL_FAMILY if self.kernel.0.lock().has_no_ipvs => return Err(Errno::NOENT),
             CONTROL_FAMILY => {
@@ -149,11 +154,16 @@ impl Socket {
                 });
                 Ok(())
             }
-            _ => self.change(id, key, attributes),
+            _ => self.handle_change(id, key, attributes),
         }
     }
 
-    fn change(&self, id: u8, key: Option<ServiceKey>, attributes: Value<'_>) -> Result<(), Errno> {
+    fn handle_change(
+        &self,
+        id: u8,
+        key: Option<ServiceKey>,
+        attributes: Value<'_>,
+    ) -> Result<(), Errno> {
         let nested = |kind| {
             let value = attributes.find(kind).map_err(invalid)?;
             value.ok_or(Errno::INVAL)
@@ -166,7 +176,7 @@ impl Socket {
                 .map_err(invalid)?;
             Ok::<_, Errno>((service_key, d))
         };
-        self.kernel.change(|table| match id {
+        self.kernel.apply_change(|table| match id {
             ids::NEW_SERVICE => table.create_service(read_service()?),
             ids::SET_SERVICE => table.update_service(read_service()?),
             ids::DEL_SERVICE => table.delete_service(&required_key?),
@@ -190,7 +200,7 @@ impl Socket {
     }
 
     fn reply(&self, to: &Frame<'_>, family: u16, id: u8, body: impl FnOnce(&mut Writer)) {
-        self.answer(|w| {
+        self.queue_reply(|w| {
             w.frame(family, 0, to.sequence, |w| {
                 w.command(id, FAMILY_VERSION);
                 body(w);
@@ -212,7 +222,7 @@ impl Socket {
             return Err(Errno::BUSY);
         }
         let next = 0;
-        self.send_part(Dump {
+        self.queue_dump_part(Dump {
             sequence,
             service_key,
             next,
@@ -221,7 +231,7 @@ impl Socket {
     }
 
     /// Sends the next elements by their position, as Linux does, so that concurrent changes shift them. The end is a separate part.
-    fn send_part(&self, dump: Dump) {
+    fn queue_dump_part(&self, dump: Dump) {
         let mut part = Writer::default();
         let mut count = 0;
         {
@@ -266,7 +276,7 @@ impl Socket {
             });
         }
         let mut inbox = self.inbox.lock();
-        inbox.answers.push_back(part.bytes().to_vec());
+        inbox.replies.push_back(part.bytes().to_vec());
         let next = dump.next + count;
         inbox.dump = (count > 0).then_some(Dump { next, ..dump });
     }

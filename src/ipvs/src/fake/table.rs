@@ -39,7 +39,7 @@ impl Default for Table {
 
 /// Validates a service as Linux does.
 fn check_service(service: &Service) -> Result<(), Errno> {
-    if !service.scheduler.is_known() {
+    if !service.scheduler.is_builtin() {
         return Err(Errno::NOENT);
     }
     let Some(persistence) = &service.persistence else {

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use super::ids::dest as ids;
-use super::service::{address, address_bytes, family, family_number};
+use super::service::{address_bytes, address_from_bytes, family_from_number, family_number};
 use super::{Malformed, Value, Writer};
 use crate::service::Family;
 use crate::{Destination, Forwarding, Tunnel, TunnelChecksum};
@@ -76,14 +76,14 @@ pub(crate) fn read_key(
     for a in attributes.attributes() {
         let (kind, value) = a?;
         match kind {
-            ids::ADDR_FAMILY => af = family(value.u16("a destination's family")?)?,
+            ids::ADDR_FAMILY => af = family_from_number(value.u16("a destination's family")?)?,
             ids::ADDR => addr = Some(value.array("a destination's address")?),
             ids::PORT => port = Some(u16::from_be_bytes(value.array("a destination's port")?)),
             _ => {}
         }
     }
     match (addr, port) {
-        (Some(bytes), Some(port)) => Ok(SocketAddr::new(address(af, bytes), port)),
+        (Some(bytes), Some(port)) => Ok(SocketAddr::new(address_from_bytes(af, bytes), port)),
         _ => Err(Malformed("a destination has no address")),
     }
 }

@@ -72,7 +72,7 @@ pub(crate) fn write_timeouts(writer: &mut Writer, timeouts: &Timeouts) {
     ];
     for (kind, time) in all {
         if !time.is_zero() {
-            writer.u32(kind, super::service::seconds(time));
+            writer.u32(kind, super::service::seconds_rounded_up(time));
         }
     }
 }

@@ -17,7 +17,7 @@ pub(crate) fn family_number(family: Family) -> u16 {
     }
 }
 
-pub(crate) fn family(number: u16) -> Result<Family, Malformed> {
+pub(crate) fn family_from_number(number: u16) -> Result<Family, Malformed> {
     match number {
         AF_INET => Ok(Family::V4),
         AF_INET6 => Ok(Family::V6),
@@ -37,7 +37,7 @@ pub(crate) fn address_bytes(address: IpAddr) -> [u8; 16] {
     }
 }
 
-pub(crate) fn address(family: Family, bytes: [u8; 16]) -> IpAddr {
+pub(crate) fn address_from_bytes(family: Family, bytes: [u8; 16]) -> IpAddr {
     match family {
         Family::V4 => Ipv4Addr::new(bytes[0], bytes[1], bytes[2], bytes[3]).into(),
         Family::V6 => Ipv6Addr::from(bytes).into(),
@@ -53,7 +53,7 @@ fn protocol_number(protocol: Protocol) -> u16 {
     }
 }
 
-fn protocol(number: u16) -> Result<Protocol, Malformed> {
+fn protocol_from_number(number: u16) -> Result<Protocol, Malformed> {
     Ok(match number {
         6 => Protocol::Tcp,
         17 => Protocol::Udp,
@@ -65,7 +65,7 @@ fn protocol(number: u16) -> Result<Protocol, Malformed> {
 }
 
 /// Whole seconds, rounded up, because 0 has a special meaning.
-pub(crate) fn seconds(time: Duration) -> u32 {
+pub(crate) fn seconds_rounded_up(time: Duration) -> u32 {
     let rounded_up = time.as_secs() + u64::from(time.subsec_nanos() > 0);
     u32::try_from(rounded_up).unwrap_or(u32::MAX)
 }
@@ -97,7 +97,7 @@ pub(crate) fn write(writer: &mut Writer, service: &Service) {
     writer.attribute(ids::FLAGS, &flags_and_mask);
     let family = service.key.family();
     let (timeout, prefix_len) = match &service.persistence {
-        Some(p) => (seconds(p.timeout), p.prefix_len),
+        Some(p) => (seconds_rounded_up(p.timeout), p.prefix_len),
         None => (0, family.bits()),
     };
     writer.u32(ids::TIMEOUT, timeout);
@@ -132,8 +132,10 @@ pub(crate) fn read_key(attributes: Value<'_>) -> Result<ServiceKey, Malformed> {
     for a in attributes.attributes() {
         let (kind, value) = a?;
         match kind {
-            ids::AF => af = Some(family(value.u16("a service's family")?)?),
-            ids::PROTOCOL => proto = Some(protocol(value.u16("a service's protocol")?)?),
+            ids::AF => af = Some(family_from_number(value.u16("a service's family")?)?),
+            ids::PROTOCOL => {
+                proto = Some(protocol_from_number(value.u16("a service's protocol")?)?)
+            }
             ids::ADDR => addr = Some(value.array("a service's address")?),
             ids::PORT => port = Some(u16::from_be_bytes(value.array("a service's port")?)),
             ids::FWMARK => mark = NonZeroU32::new(value.u32("a service's mark")?),
@@ -147,7 +149,7 @@ pub(crate) fn read_key(attributes: Value<'_>) -> Result<ServiceKey, Malformed> {
     match (proto, addr, port) {
         (Some(protocol), Some(bytes), Some(port)) => Ok(ServiceKey::Address {
             protocol,
-            address: SocketAddr::new(address(family, bytes), port),
+            address: SocketAddr::new(address_from_bytes(family, bytes), port),
         }),
         _ => Err(Malformed("a service has neither an address nor a mark")),
     }
@@ -176,7 +178,7 @@ pub(crate) fn read(attributes: Value<'_>) -> Result<Service, Malformed> {
     let mask = u32::from_ne_bytes([m0, m1, m2, m3]);
     Ok(Service {
         key,
-        scheduler: Scheduler::read(scheduler),
+        scheduler: Scheduler::from_kernel_name(scheduler),
         flags: ServiceFlags::from_bits_truncate(bits),
         flags_mask: ServiceFlags::from_bits_truncate(mask),
         persistence: (bits & ids::F_PERSISTENT != 0).then(|| Persistence {

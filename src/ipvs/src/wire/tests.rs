@@ -17,7 +17,7 @@ fn address(text: &str) -> SocketAddr {
     text.parse().expect("an address")
 }
 
-fn written(write: impl FnOnce(&mut Writer)) -> Vec<u8> {
+fn encode(write: impl FnOnce(&mut Writer)) -> Vec<u8> {
     let mut w = Writer::default();
     write(&mut w);
     w.bytes().to_vec()
@@ -45,7 +45,7 @@ fn a_service_has_these_bytes() {
         }),
         ..Service::new((Protocol::Tcp, address("10.96.0.20:80")), Scheduler::SH)
     };
-    let bytes = written(|w| {
+    let bytes = encode(|w| {
         w.frame(0x1c, 5, 7, |w| {
             w.command(command::NEW_SERVICE, 1);
             w.nested(command_attr::SERVICE, |w| service::write(w, &service));
@@ -85,7 +85,7 @@ fn a_destination_of_a_marked_ipv6_service_has_these_bytes() {
         lower_threshold: 50,
         ..Destination::new(address("[2001:db8::5]:53"))
     };
-    let bytes = written(|w| {
+    let bytes = encode(|w| {
         w.nested(command_attr::SERVICE, |w| service::write_key(w, &key));
         w.nested(command_attr::DEST, |w| destination::write(w, &d));
     });
@@ -111,25 +111,25 @@ fn a_destination_of_a_marked_ipv6_service_has_these_bytes() {
 #[cfg(target_endian = "little")]
 #[test]
 fn counters_are_read_in_64_bits_where_the_kernel_has_them() {
-    let narrow = hex("0800 0100 07000000  0c00 0400 0100000000000000");
-    let wide = hex("0c00 0100 0700000001000000  0c00 0400 0000000002000000");
+    let stats_32 = hex("0800 0100 07000000  0c00 0400 0100000000000000");
+    let stats_64 = hex("0c00 0100 0700000001000000  0c00 0400 0000000002000000");
     let service = Service::new((Protocol::Udp, address("10.96.0.10:53")), Scheduler::RR);
     let entry = |stats: &dyn Fn(&mut Writer)| {
-        let bytes = written(|w| {
+        let bytes = encode(|w| {
             service::write(w, &service);
             stats(w);
         });
         observed::read_service(Value(&bytes)).expect("a valid service")
     };
     let both = entry(&|w| {
-        w.attribute(ids::service::STATS, &narrow);
-        w.attribute(ids::service::STATS64, &wide);
+        w.attribute(ids::service::STATS, &stats_32);
+        w.attribute(ids::service::STATS64, &stats_64);
     });
     assert_eq!(
         (both.stats.connections, both.stats.bytes_in),
         ((1 << 32) + 7, 2 << 32)
     );
-    let old = entry(&|w| w.attribute(ids::service::STATS, &narrow));
+    let old = entry(&|w| w.attribute(ids::service::STATS, &stats_32));
     assert_eq!((old.stats.connections, old.stats.bytes_in), (7, 1));
 }
 
@@ -226,19 +226,19 @@ fn any_destination() -> impl Strategy<Value = Destination> {
 proptest! {
     #[test]
     fn a_service_is_read_as_it_was_written(service in any_service()) {
-        let bytes = written(|w| service::write(w, &service));
+        let bytes = encode(|w| service::write(w, &service));
         prop_assert_eq!(service::read(Value(&bytes)), Ok(service));
     }
 
     #[test]
     fn a_destination_is_read_as_it_was_written(d in any_destination(), family in any_family()) {
-        let bytes = written(|w| destination::write(w, &d));
+        let bytes = encode(|w| destination::write(w, &d));
         prop_assert_eq!(destination::read(Value(&bytes), family), Ok(d));
     }
 
     #[test]
     fn a_damaged_answer_is_no_panic(service in any_service(), cut in 0_usize..200, at in 0_usize..200, byte: u8) {
-        let mut bytes = written(|w| w.frame(0x1c, 0, 1, |w| {
+        let mut bytes = encode(|w| w.frame(0x1c, 0, 1, |w| {
             w.command(command::NEW_SERVICE, 1);
             w.nested(command_attr::SERVICE, |w| service::write(w, &service));
         }));

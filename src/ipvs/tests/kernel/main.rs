@@ -10,10 +10,10 @@ mod rules;
 mod traffic;
 
 use network::Namespace;
-use rules::{server, service};
+use rules::{numbered_destination, numbered_service};
 
 /// The IPVS of an empty network namespace.
-async fn connected() -> (Namespace, Ipvs) {
+async fn ipvs_in_new_namespace() -> (Namespace, Ipvs) {
     let namespace = Namespace::new();
     let ipvs = Ipvs::connect_in(namespace.file()).await;
     (namespace, ipvs.expect("root, and a kernel with IPVS"))
@@ -21,46 +21,46 @@ async fn connected() -> (Namespace, Ipvs) {
 
 #[tokio::test]
 async fn strict_commands_fail_where_idempotent_ones_do_not() {
-    let (_namespace, ipvs) = connected().await;
+    let (_namespace, ipvs) = ipvs_in_new_namespace().await;
     rules::strict_commands_fail_where_idempotent_ones_do_not(&ipvs).await;
 }
 
 #[tokio::test]
 async fn entries_read_back_are_equal_to_those_written() {
-    let (_namespace, ipvs) = connected().await;
+    let (_namespace, ipvs) = ipvs_in_new_namespace().await;
     rules::entries_read_back_are_equal_to_those_written(&ipvs).await;
 }
 
 #[tokio::test]
 async fn an_update_changes_only_the_flags_in_its_mask() {
-    let (_namespace, ipvs) = connected().await;
+    let (_namespace, ipvs) = ipvs_in_new_namespace().await;
     rules::an_update_changes_only_the_flags_in_its_mask(&ipvs).await;
 }
 
 #[tokio::test]
 async fn an_error_names_operation_object_and_reason() {
-    let (_namespace, ipvs) = connected().await;
+    let (_namespace, ipvs) = ipvs_in_new_namespace().await;
     rules::an_error_names_operation_object_and_reason(&ipvs).await;
 }
 
 #[tokio::test]
 async fn a_batch_reports_failed_commands_and_executes_the_others() {
-    let (_namespace, ipvs) = connected().await;
+    let (_namespace, ipvs) = ipvs_in_new_namespace().await;
     rules::a_batch_reports_failed_commands_and_executes_the_others(&ipvs).await;
 }
 
 #[tokio::test]
 async fn zero_timeouts_are_unchanged() {
-    let (_namespace, ipvs) = connected().await;
-    rules::zero_timeouts_are_unchanged(&ipvs).await;
+    let (_namespace, ipvs) = ipvs_in_new_namespace().await;
+    rules::a_timeout_of_zero_keeps_the_current_value(&ipvs).await;
 }
 
 #[tokio::test]
 async fn a_namespace_has_its_own_services_and_a_connection_stays_in_it() {
-    let (_here, ipvs) = connected().await;
-    let (_there, other) = connected().await;
+    let (_here, ipvs) = ipvs_in_new_namespace().await;
+    let (_there, other) = ipvs_in_new_namespace().await;
     let outside = Ipvs::connect().await.expect("the module is loaded");
-    let create = Command::CreateService(service(1));
+    let create = Command::CreateService(numbered_service(1));
     ipvs.run(&create).await.expect("created");
     other
         .run(&create)
@@ -78,27 +78,29 @@ async fn a_namespace_has_its_own_services_and_a_connection_stays_in_it() {
 #[allow(clippy::print_stdout, reason = "the figures are a result")]
 async fn ten_thousand_services_with_two_destinations_each() {
     const SERVICES: u32 = 10_000;
-    let (_namespace, ipvs) = connected().await;
-    let all: Vec<Service> = (0..SERVICES).map(service).collect();
+    let (_namespace, ipvs) = ipvs_in_new_namespace().await;
+    let all: Vec<Service> = (0..SERVICES).map(numbered_service).collect();
     let commands: Vec<Command> = all
         .iter()
         .flat_map(|s| {
-            let members = [1, 2].map(|n| Command::CreateDestination(s.key, server(n)));
+            let members =
+                [1, 2].map(|n| Command::CreateDestination(s.key, numbered_destination(n)));
             [Command::CreateService(s.clone())]
                 .into_iter()
                 .chain(members)
         })
         .collect();
-    let timed = |what: &str, start: Instant| println!("{what}: {} ms", start.elapsed().as_millis());
+    let print_elapsed =
+        |what: &str, start: Instant| println!("{what}: {} ms", start.elapsed().as_millis());
 
     let start = Instant::now();
     ipvs.run_all(&commands).await.expect("created");
     let created_in = start.elapsed();
-    timed("30,000 commands", start);
+    print_elapsed("30,000 commands", start);
 
     let start = Instant::now();
     let mut listed = ipvs.services().await.expect("listed");
-    timed("10,000 services listed", start);
+    print_elapsed("10,000 services listed", start);
     listed.sort_by_key(|e| e.service.key);
     assert!(
         listed.iter().map(|e| &e.service).eq(&all),
@@ -112,15 +114,15 @@ async fn ten_thousand_services_with_two_destinations_each() {
     }
 
     let start = Instant::now();
-    let change = Command::UpdateDestination(all[5000].key, server(1));
+    let change = Command::UpdateDestination(all[5000].key, numbered_destination(1));
     ipvs.run(&change).await.expect("changed");
     assert!(
         start.elapsed() < created_in,
         "a change does not touch all services"
     );
-    timed("one change among them", start);
+    print_elapsed("one change among them", start);
 
     let start = Instant::now();
     ipvs.run(&Command::Flush).await.expect("flushed");
-    timed("all deleted", start);
+    print_elapsed("all deleted", start);
 }

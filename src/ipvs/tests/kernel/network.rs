@@ -46,11 +46,11 @@ impl Namespace {
     }
 
     pub(crate) fn nft(&self, arguments: &str) {
-        self.inside(|| run("nft", arguments));
+        self.run_inside(|| run("nft", arguments));
     }
 
     /// Calls a function on a thread that is in this namespace.
-    pub(crate) fn inside<R: Send>(&self, f: impl FnOnce() -> R + Send) -> R {
+    pub(crate) fn run_inside<R: Send>(&self, f: impl FnOnce() -> R + Send) -> R {
         let file = self.file();
         std::thread::scope(|scope| {
             let thread = scope.spawn(move || {
@@ -96,15 +96,15 @@ pub(crate) struct TestNetwork {
 impl TestNetwork {
     pub(crate) async fn new() -> TestNetwork {
         let director = Namespace::new();
-        director.inside(|| {
+        director.run_inside(|| {
             std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("a setting");
         });
         director.ip("link add vip type dummy");
         director.ip(&format!("addr add {VIP}/32 dev vip"));
         director.ip("link set vip up");
-        let client = attach(&director, 0);
+        let client = attached_namespace(&director, 0);
         let servers = [1, 2].map(|n| {
-            let namespace = attach(&director, n);
+            let namespace = attached_namespace(&director, n);
             let datagrams = Arc::default();
             let address = SocketAddr::from((address_of(n), 8080));
             serve(&namespace, n, address, Arc::clone(&datagrams));
@@ -124,7 +124,7 @@ impl TestNetwork {
     }
 
     /// The names of the servers that answer `count` consecutive connections of the client, such as `1212`.
-    pub(crate) fn answers(&self, port: u16, count: usize) -> String {
+    pub(crate) fn responding_servers(&self, port: u16, count: usize) -> String {
         let request = || {
             let mut answer = String::new();
             let mut stream = TcpStream::connect_timeout(&(VIP, port).into(), TIMEOUT)?;
@@ -133,12 +133,12 @@ impl TestNetwork {
             Ok::<_, std::io::Error>(answer)
         };
         self.client
-            .inside(|| (0..count).map(|_| request().expect("an answer")).collect())
+            .run_inside(|| (0..count).map(|_| request().expect("an answer")).collect())
     }
 
     /// Sends datagrams from one socket of the client.
-    pub(crate) fn send(&self, port: u16, count: usize) {
-        self.client.inside(|| {
+    pub(crate) fn send_datagrams(&self, port: u16, count: usize) {
+        self.client.run_inside(|| {
             let socket = UdpSocket::bind("0.0.0.0:0").expect("a port");
             for _ in 0..count {
                 socket.send_to(b"x", (VIP, port)).expect("sent");
@@ -147,7 +147,7 @@ impl TestNetwork {
     }
 
     /// The datagrams that each server has received, once there are `expected` in all.
-    pub(crate) async fn received(&self, expected: usize) -> [usize; 2] {
+    pub(crate) async fn datagram_counts(&self, expected: usize) -> [usize; 2] {
         let counts = || {
             let count = |s: &Server| s.datagrams.load(Ordering::Relaxed);
             [count(&self.servers[0]), count(&self.servers[1])]
@@ -165,7 +165,7 @@ fn address_of(n: u8) -> Ipv4Addr {
 }
 
 /// A namespace with a link to the director, which is its default gateway.
-fn attach(director: &Namespace, n: u8) -> Namespace {
+fn attached_namespace(director: &Namespace, n: u8) -> Namespace {
     let namespace = Namespace::new();
     let (peer, gateway) = (&namespace.0, format!("10.244.{n}.1"));
     director.ip(&format!(
@@ -180,8 +180,8 @@ fn attach(director: &Namespace, n: u8) -> Namespace {
 }
 
 /// Serves for as long as the test runs.
-fn serve(at: &Namespace, n: u8, address: SocketAddr, datagrams: Arc<AtomicUsize>) {
-    let (listener, socket) = at.inside(|| {
+fn serve(namespace: &Namespace, n: u8, address: SocketAddr, datagrams: Arc<AtomicUsize>) {
+    let (listener, socket) = namespace.run_inside(|| {
         let listener = TcpListener::bind(address).expect("a free port");
         (listener, UdpSocket::bind(address).expect("a free port"))
     });

@@ -12,13 +12,13 @@ use ipvs_rs::{
 };
 
 /// The test service with number `n`.
-pub(crate) fn service(n: u32) -> Service {
+pub(crate) fn numbered_service(n: u32) -> Service {
     let ip = Ipv4Addr::from_bits(0x0a60_0000 + n);
     Service::new((Protocol::Tcp, SocketAddr::from((ip, 80))), Scheduler::RR)
 }
 
 /// The test destination with number `n`.
-pub(crate) fn server(n: u8) -> Destination {
+pub(crate) fn numbered_destination(n: u8) -> Destination {
     Destination::new(SocketAddr::from(([10, 244, 0, n], 8080)))
 }
 
@@ -32,8 +32,8 @@ async fn flush(ipvs: &Ipvs) {
 }
 
 pub(crate) async fn strict_commands_fail_where_idempotent_ones_do_not(ipvs: &Ipvs) {
-    let (s, d) = (service(1), server(1));
-    let (key, at) = (s.key, d.address);
+    let (s, d) = (numbered_service(1), numbered_destination(1));
+    let (key, destination_address) = (s.key, d.address);
     let (no_service, no_destination) = (Reason::NoSuchService, Reason::NoSuchDestination);
     let steps = [
         (Command::UpdateService(s.clone()), Some(no_service.clone())),
@@ -41,7 +41,7 @@ pub(crate) async fn strict_commands_fail_where_idempotent_ones_do_not(ipvs: &Ipv
         (Command::RemoveService(key), None),
         (Command::Zero(Some(key)), Some(no_service.clone())),
         (Command::CreateDestination(key, d), Some(no_service)),
-        (Command::RemoveDestination(key, at), None),
+        (Command::RemoveDestination(key, destination_address), None),
         (Command::SetService(s.clone()), None),
         (Command::SetService(s.clone()), None),
         (Command::UpdateService(s.clone()), None),
@@ -50,8 +50,11 @@ pub(crate) async fn strict_commands_fail_where_idempotent_ones_do_not(ipvs: &Ipv
             Command::UpdateDestination(key, d),
             Some(no_destination.clone()),
         ),
-        (Command::DeleteDestination(key, at), Some(no_destination)),
-        (Command::RemoveDestination(key, at), None),
+        (
+            Command::DeleteDestination(key, destination_address),
+            Some(no_destination),
+        ),
+        (Command::RemoveDestination(key, destination_address), None),
         (Command::SetDestination(key, d), None),
         (Command::SetDestination(key, d), None),
         (Command::UpdateDestination(key, d), None),
@@ -61,7 +64,7 @@ pub(crate) async fn strict_commands_fail_where_idempotent_ones_do_not(ipvs: &Ipv
         ),
         (Command::Zero(Some(key)), None),
         (Command::Zero(None), None),
-        (Command::DeleteDestination(key, at), None),
+        (Command::DeleteDestination(key, destination_address), None),
         (Command::CreateDestination(key, d), None),
         (Command::DeleteService(key), None),
     ];
@@ -194,7 +197,7 @@ pub(crate) async fn an_update_changes_only_the_flags_in_its_mask(ipvs: &Ipvs) {
         scheduler: Scheduler::SH,
         flags: ServiceFlags::SH_PORT | ServiceFlags::ONE_PACKET,
         persistence: Some(Persistence::new(Family::V4, Duration::from_secs(60))),
-        ..service(1)
+        ..numbered_service(1)
     };
     let change = Service {
         flags: ServiceFlags::SH_FALLBACK,
@@ -218,19 +221,19 @@ pub(crate) async fn an_update_changes_only_the_flags_in_its_mask(ipvs: &Ipvs) {
 }
 
 pub(crate) async fn an_error_names_operation_object_and_reason(ipvs: &Ipvs) {
-    let odd = Service {
+    let unknown_scheduler = Service {
         scheduler: "odd".parse().expect("a name"),
-        ..service(1)
+        ..numbered_service(1)
     };
-    let key = service(1).key;
+    let key = numbered_service(1).key;
     let other_family = Destination::new(address("[fd00::1]:80"));
-    let heavy = Destination {
+    let excessive_weight = Destination {
         weight: u32::MAX,
-        ..server(1)
+        ..numbered_destination(1)
     };
     let cases = [
         (
-            Command::SetService(odd),
+            Command::SetService(unknown_scheduler),
             "cannot set service tcp 10.96.0.1:80: the kernel's module ip_vs_odd is missing",
         ),
         (
@@ -238,7 +241,7 @@ pub(crate) async fn an_error_names_operation_object_and_reason(ipvs: &Ipvs) {
             "cannot delete service tcp 10.96.0.1:80: there is no such service",
         ),
         (
-            Command::SetDestination(key, server(1)),
+            Command::SetDestination(key, numbered_destination(1)),
             "cannot set destination 10.244.0.1:8080 of service tcp 10.96.0.1:80: there is no such service",
         ),
     ];
@@ -249,9 +252,9 @@ pub(crate) async fn an_error_names_operation_object_and_reason(ipvs: &Ipvs) {
     let error = ipvs.destinations(&key).await.expect_err("no service");
     assert_eq!(error.reason(), Some(&Reason::NoSuchService));
 
-    let create = Command::CreateService(service(1));
+    let create = Command::CreateService(numbered_service(1));
     ipvs.run(&create).await.expect("created");
-    for d in [other_family, heavy] {
+    for d in [other_family, excessive_weight] {
         let command = Command::CreateDestination(key, d);
         let error = ipvs.run(&command).await.expect_err("refused");
         assert_eq!(error.reason(), Some(&Reason::Invalid), "{error}");
@@ -262,7 +265,9 @@ pub(crate) async fn an_error_names_operation_object_and_reason(ipvs: &Ipvs) {
 
 pub(crate) async fn a_batch_reports_failed_commands_and_executes_the_others(ipvs: &Ipvs) {
     let create = |range: std::ops::Range<u32>| -> Vec<Command> {
-        range.map(|n| Command::CreateService(service(n))).collect()
+        range
+            .map(|n| Command::CreateService(numbered_service(n)))
+            .collect()
     };
     ipvs.run_all(&create(100..400)).await.expect("new ones");
     // This many errors would overflow the socket's buffer if too many commands were sent at once.
@@ -285,7 +290,7 @@ pub(crate) async fn a_batch_reports_failed_commands_and_executes_the_others(ipvs
     flush(ipvs).await;
 }
 
-pub(crate) async fn zero_timeouts_are_unchanged(ipvs: &Ipvs) {
+pub(crate) async fn a_timeout_of_zero_keeps_the_current_value(ipvs: &Ipvs) {
     let before = ipvs.timeouts().await.expect("read");
     let change = Timeouts {
         udp: Duration::from_millis(16_500),

@@ -16,7 +16,7 @@ fn service(protocol: Protocol, scheduler: Scheduler) -> Service {
 
 impl TestNetwork {
     /// Balances over both servers with these weights.
-    async fn balance(&self, service: Service, weights: [u32; 2]) -> ServiceKey {
+    async fn configure_service(&self, service: Service, weights: [u32; 2]) -> ServiceKey {
         let key = service.key;
         let mut commands = vec![Command::SetService(service)];
         for (server, weight) in self.servers.iter().zip(weights) {
@@ -44,9 +44,9 @@ fn count(answers: &str, server: char) -> usize {
 async fn connections_are_balanced_by_weight_and_counted() {
     let network = TestNetwork::new().await;
     let key = network
-        .balance(service(Protocol::Tcp, Scheduler::RR), [1, 1])
+        .configure_service(service(Protocol::Tcp, Scheduler::RR), [1, 1])
         .await;
-    let answers = network.answers(80, 10);
+    let answers = network.responding_servers(80, 10);
     assert!(
         answers == "12".repeat(5) || answers == "21".repeat(5),
         "{answers}"
@@ -73,14 +73,14 @@ async fn connections_are_balanced_by_weight_and_counted() {
     assert_eq!(network.stats(&key).await.connections, 0);
 
     network
-        .balance(service(Protocol::Tcp, Scheduler::WRR), [3, 1])
+        .configure_service(service(Protocol::Tcp, Scheduler::WRR), [3, 1])
         .await;
-    assert_eq!(count(&network.answers(80, 12), '1'), 9);
+    assert_eq!(count(&network.responding_servers(80, 12), '1'), 9);
     // Weight 0 drains a destination.
     network
-        .balance(service(Protocol::Tcp, Scheduler::WRR), [0, 1])
+        .configure_service(service(Protocol::Tcp, Scheduler::WRR), [0, 1])
         .await;
-    assert_eq!(network.answers(80, 4), "2222");
+    assert_eq!(network.responding_servers(80, 4), "2222");
 }
 
 #[tokio::test]
@@ -90,31 +90,31 @@ async fn a_persistent_client_stays_with_its_server() {
         persistence: Some(Persistence::new(Family::V4, Duration::from_secs(100))),
         ..service(Protocol::Tcp, Scheduler::RR)
     };
-    let key = network.balance(persistent, [1, 1]).await;
-    let answers = network.answers(80, 6);
+    let key = network.configure_service(persistent, [1, 1]).await;
+    let answers = network.responding_servers(80, 6);
     assert!(answers == "111111" || answers == "222222", "{answers}");
     let members = network.ipvs.destinations(&key).await.expect("listed");
-    let held: u32 = members.iter().map(|m| m.persistent_connections).sum();
-    assert_eq!(held, 1, "{members:?}");
+    let persistent_count: u32 = members.iter().map(|m| m.persistent_connections).sum();
+    assert_eq!(persistent_count, 1, "{members:?}");
 }
 
 #[tokio::test]
 async fn datagrams_of_one_socket_go_to_one_server_unless_scheduled_separately() {
     let network = TestNetwork::new().await;
     network
-        .balance(service(Protocol::Udp, Scheduler::RR), [1, 1])
+        .configure_service(service(Protocol::Udp, Scheduler::RR), [1, 1])
         .await;
-    network.send(80, 10);
-    let [a, b] = network.received(10).await;
+    network.send_datagrams(80, 10);
+    let [a, b] = network.datagram_counts(10).await;
     assert!((a, b) == (10, 0) || (a, b) == (0, 10), "{a}, {b}");
 
     let one_packet = Service {
         flags: ServiceFlags::ONE_PACKET,
         ..service(Protocol::Udp, Scheduler::RR)
     };
-    network.balance(one_packet, [1, 1]).await;
-    network.send(80, 10);
-    let [c, d] = network.received(20).await;
+    network.configure_service(one_packet, [1, 1]).await;
+    network.send_datagrams(80, 10);
+    let [c, d] = network.datagram_counts(20).await;
     assert_eq!((c - a, d - b), (5, 5));
 }
 
@@ -126,7 +126,7 @@ async fn marked_packets_are_balanced_whatever_their_port() {
         mark: NonZeroU32::new(0x0102).expect("not zero"),
     };
     network
-        .balance(Service::new(key, Scheduler::RR), [1, 1])
+        .configure_service(Service::new(key, Scheduler::RR), [1, 1])
         .await;
     network.director.nft("add table ip t");
     network
@@ -135,7 +135,7 @@ async fn marked_packets_are_balanced_whatever_their_port() {
     network
         .director
         .nft("add rule ip t c tcp dport 1000-2000 meta mark set 0x0102");
-    let answers = [1000, 1500, 2000, 1001].map(|port| network.answers(port, 1));
+    let answers = [1000, 1500, 2000, 1001].map(|port| network.responding_servers(port, 1));
     assert_eq!(count(&answers.concat(), '1'), 2, "{answers:?}");
 }
 
@@ -143,7 +143,7 @@ async fn marked_packets_are_balanced_whatever_their_port() {
 async fn a_full_destination_gets_no_new_connections() {
     let network = TestNetwork::new().await;
     let key = network
-        .balance(service(Protocol::Tcp, Scheduler::RR), [1, 1])
+        .configure_service(service(Protocol::Tcp, Scheduler::RR), [1, 1])
         .await;
     let limited = Destination {
         upper_threshold: 2,
@@ -152,7 +152,7 @@ async fn a_full_destination_gets_no_new_connections() {
     };
     let limit = Command::UpdateDestination(key, limited);
     network.ipvs.run(&limit).await.expect("limited");
-    let answers = network.answers(80, 10);
+    let answers = network.responding_servers(80, 10);
     assert_eq!(count(&answers, '1'), 2, "{answers}");
 }
 
@@ -160,11 +160,11 @@ async fn a_full_destination_gets_no_new_connections() {
 async fn a_rate_appears_while_there_is_traffic() {
     let network = TestNetwork::new().await;
     let key = network
-        .balance(service(Protocol::Tcp, Scheduler::RR), [1, 1])
+        .configure_service(service(Protocol::Tcp, Scheduler::RR), [1, 1])
         .await;
     // The kernel updates its rate estimates every two seconds.
     eventually("connections per second are reported", async || {
-        network.answers(80, 20);
+        network.responding_servers(80, 20);
         let stats = network.stats(&key).await;
         stats.connections_per_s > 0 && stats.packets_in_per_s > 0
     })

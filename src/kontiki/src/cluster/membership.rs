@@ -21,7 +21,7 @@ fn path(data_dir: &Path) -> PathBuf {
 /// The state of this node's membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Stage {
+pub(crate) enum MembershipStage {
     /// The node is creating a new cluster; the store may not exist yet.
     New,
     /// The node has the cluster's keys, but is not yet a Raft member.
@@ -52,12 +52,12 @@ pub(crate) enum Stage {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct MembershipRecord {
     version: u32,
-    pub(crate) stage: Stage,
+    pub(crate) stage: MembershipStage,
     pub(crate) settings: ClusterSettings,
 }
 
 impl MembershipRecord {
-    pub(crate) fn new(stage: Stage, settings: ClusterSettings) -> MembershipRecord {
+    pub(crate) fn new(stage: MembershipStage, settings: ClusterSettings) -> MembershipRecord {
         MembershipRecord {
             version: VERSION,
             stage,
@@ -123,16 +123,16 @@ impl MembershipRecord {
     }
 
     /// The node name of a worker.
-    pub(crate) fn worker(&self) -> Option<&str> {
+    pub(crate) fn worker_name(&self) -> Option<&str> {
         match &self.stage {
-            Stage::Worker { node, .. } => Some(node),
+            MembershipStage::Worker { node, .. } => Some(node),
             _ => None,
         }
     }
 
     /// The cluster settings that the node's options must match; `None` while the cluster may not exist yet.
     pub(crate) fn immutable_settings(&self) -> Option<&ClusterSettings> {
-        (self.stage != Stage::New).then_some(&self.settings)
+        (self.stage != MembershipStage::New).then_some(&self.settings)
     }
 
     /// Compares the options with the cluster settings that they must match.
@@ -145,7 +145,7 @@ impl MembershipRecord {
         };
         let conflicts = settings
             .with_added_ip_family(config)
-            .conflicts(&ClusterSettings::requested(options, config));
+            .conflicts(&ClusterSettings::explicitly_set(options, config));
         if !conflicts.is_empty() {
             bail!(
                 "the options conflict with the cluster that {} belongs to: {}; remove them, because they cannot be changed after the cluster was created",
@@ -167,12 +167,12 @@ mod tests {
     }
 
     #[test]
-    fn the_record_round_trips_and_its_settings_bind_members() {
+    fn the_record_round_trips_and_conflicting_options_of_members_are_refused() {
         let dir = tempfile::tempdir().expect("a directory");
         assert_eq!(MembershipRecord::read(dir.path()).expect("none"), None);
         let options = Options::default();
         let config = resolve(&options);
-        let mut record = MembershipRecord::new(Stage::New, ClusterSettings::of(&config));
+        let mut record = MembershipRecord::new(MembershipStage::New, ClusterSettings::of(&config));
         record.write(dir.path()).expect("written");
         assert_eq!(
             MembershipRecord::read(dir.path()).expect("there"),
@@ -184,7 +184,7 @@ mod tests {
         };
         let other_config = resolve(&other);
         assert!(record.check_options(&other, &other_config).is_ok());
-        record.stage = Stage::Member;
+        record.stage = MembershipStage::Member;
         let e = record
             .check_options(&other, &other_config)
             .expect_err("it differs");

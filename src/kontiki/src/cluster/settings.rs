@@ -91,8 +91,10 @@ impl ClusterSettings {
     /// These settings with the ranges of the configuration, if they only add a second family.
     pub(crate) fn with_added_ip_family(&self, config: &Config) -> ClusterSettings {
         let mut settings = self.clone();
-        if config.service_cidr.extends(self.service_cluster_ip_range)
-            && config.cluster_cidr.extends(self.cluster_cidr)
+        if config
+            .service_cidr
+            .adds_second_family_to(self.service_cluster_ip_range)
+            && config.cluster_cidr.adds_second_family_to(self.cluster_cidr)
         {
             (settings.service_cluster_ip_range, settings.cluster_cidr) =
                 (config.service_cidr, config.cluster_cidr);
@@ -110,7 +112,7 @@ impl ClusterSettings {
     }
 
     /// The settings that the options set explicitly, with the values of the resolved `config`.
-    pub(crate) fn requested(options: &Options, config: &Config) -> Map<String, Value> {
+    pub(crate) fn explicitly_set(options: &Options, config: &Config) -> Map<String, Value> {
         let is_set = [
             (
                 "serviceClusterIpRange",
@@ -151,14 +153,14 @@ impl ClusterSettings {
     }
 
     /// Adds these settings to options that do not set them.
-    pub(crate) fn add_to(&self, options: Options) -> Options {
+    pub(crate) fn apply_as_defaults(&self, options: Options) -> Options {
         // `podNetworkMode` conflicts with `cni: none`.
         let mode = self.pod_network.mode.clone();
         let mode = mode.filter(|_| options.cni.as_deref() != Some("none"));
         let cni = self.pod_network.cni.clone();
         let cni =
             cni.filter(|_| options.pod_network_mode.is_none() && options.pod_network_mtu.is_none());
-        options.or(Options {
+        options.with_fallback(Options {
             cni,
             pod_network_mode: mode,
             service_cluster_ip_range: Some(self.service_cluster_ip_range),
@@ -189,7 +191,7 @@ mod tests {
             ..Options::default()
         };
         let config = resolve(&options);
-        let requested = ClusterSettings::requested(&options, &config);
+        let requested = ClusterSettings::explicitly_set(&options, &config);
         assert_eq!(requested.len(), 2);
         let cluster = ClusterSettings::of(&resolve(&Options::default()));
         let conflicts = cluster.conflicts(&requested);
@@ -201,7 +203,8 @@ mod tests {
             ClusterSettings::of(&config).conflicts(&requested),
             Vec::<String>::new()
         );
-        let inherited = resolve(&ClusterSettings::of(&config).add_to(Options::default()));
+        let inherited =
+            resolve(&ClusterSettings::of(&config).apply_as_defaults(Options::default()));
         assert_eq!(
             ClusterSettings::of(&inherited),
             ClusterSettings::of(&config)
@@ -216,7 +219,7 @@ mod tests {
         };
         let first = ClusterSettings::of(&resolve(&options(Some("192.0.2.100"))));
         let inherited = |settings: &ClusterSettings, own| {
-            let ip = resolve(&settings.add_to(options(own))).api_virtual_ip;
+            let ip = resolve(&settings.apply_as_defaults(options(own))).api_virtual_ip;
             ip.map(|ip| ip.to_string())
         };
         let some = |text: &str| Some(text.to_owned());
@@ -235,7 +238,7 @@ mod tests {
             ..Options::default()
         };
         let mode = |cluster: Options, node: Options| {
-            let joined = resolve(&ClusterSettings::of(&resolve(&cluster)).add_to(node));
+            let joined = resolve(&ClusterSettings::of(&resolve(&cluster)).apply_as_defaults(node));
             joined.pod_network.map(|n| n.mode.to_string())
         };
         let some = |text: &str| Some(text.to_owned());
@@ -260,7 +263,7 @@ mod tests {
             let extended = settings.with_added_ip_family(&config);
             (
                 extended
-                    .conflicts(&ClusterSettings::requested(&options, &config))
+                    .conflicts(&ClusterSettings::explicitly_set(&options, &config))
                     .len(),
                 extended,
             )

@@ -168,7 +168,7 @@ impl Config {
             (POD_FLAG, self.cluster_cidr),
         ] {
             for range in ranges {
-                let is_new = existing.is_none_or(|families| !families.has(range.family()));
+                let is_new = existing.is_none_or(|families| !families.has_family(range.family()));
                 let network = self.node_networks.iter().find(|n| ip::overlap(**n, range));
                 if let Some(network) = network.filter(|_| is_new) {
                     bail!(
@@ -196,30 +196,34 @@ mod tests {
         Config::resolve(Options::parse(yaml)?, &host)
     }
 
-    const BOTH: [&str; 2] = ["192.0.2.1/24", "2001:db8::1/64"];
+    const DUAL_STACK_NETWORKS: [&str; 2] = ["192.0.2.1/24", "2001:db8::1/64"];
 
     #[test]
     fn the_families_follow_the_ranges_the_node_addresses_or_the_host() {
         for (yaml, host, want) in [
-            ("", &BOTH[..], "192.0.2.1 10.96.0.10 10.244.0.0/16 0.0.0.0"),
             (
                 "",
-                &BOTH[1..],
+                &DUAL_STACK_NETWORKS[..],
+                "192.0.2.1 10.96.0.10 10.244.0.0/16 0.0.0.0",
+            ),
+            (
+                "",
+                &DUAL_STACK_NETWORKS[1..],
                 "2001:db8::1 fd00:10:96::a fd00:10:244::/56 ::",
             ),
             (
                 "nodeIp: 2001:db8::7,192.0.2.7",
-                &BOTH,
+                &DUAL_STACK_NETWORKS,
                 "2001:db8::7,192.0.2.7 fd00:10:96::a fd00:10:244::/56,10.244.0.0/16 ::",
             ),
             (
                 "clusterCidr: 10.1.0.0/16,fd01::/48",
-                &BOTH,
+                &DUAL_STACK_NETWORKS,
                 "192.0.2.1,2001:db8::1 10.96.0.10 10.1.0.0/16,fd01::/48 ::",
             ),
             (
                 "clusterCidr: 10.1.0.0/16\nnodeIp: 2001:db8::7,192.0.2.7",
-                &BOTH,
+                &DUAL_STACK_NETWORKS,
                 "192.0.2.7,2001:db8::7 10.96.0.10 10.1.0.0/16 ::",
             ),
         ] {
@@ -264,14 +268,17 @@ mod tests {
                 "not in the Service range 10.96.0.0/12",
             ),
         ] {
-            let resolved = resolve(yaml, &BOTH).expect_err(yaml);
+            let resolved = resolve(yaml, &DUAL_STACK_NETWORKS).expect_err(yaml);
             assert!(
                 format!("{resolved:#}").contains(want),
                 "{yaml}: {resolved:#}"
             );
         }
-        let resolved =
-            resolve("clusterCidr: 10.1.0.0/16,fd01::/56", &BOTH[..1]).expect_err("no IPv6");
+        let resolved = resolve(
+            "clusterCidr: 10.1.0.0/16,fd01::/56",
+            &DUAL_STACK_NETWORKS[..1],
+        )
+        .expect_err("no IPv6");
         assert!(
             resolved.to_string().contains("no IPv6 address"),
             "{resolved}"
@@ -280,8 +287,11 @@ mod tests {
 
     #[test]
     fn only_new_ranges_are_refused_for_being_in_the_network_of_the_node() {
-        let resolved =
-            resolve("nodeIp: 10.0.0.1,2001:db8::1", &["10.0.0.1/8", BOTH[1]]).expect("valid");
+        let resolved = resolve(
+            "nodeIp: 10.0.0.1,2001:db8::1",
+            &["10.0.0.1/8", DUAL_STACK_NETWORKS[1]],
+        )
+        .expect("valid");
         let e = resolved
             .check_new_ranges(None)
             .expect_err("10.0.0.0/8 has them");

@@ -11,7 +11,7 @@ use kontiki_kubelet::config::id_pool::IDS_PER_POD_MIN;
 use kontiki_kubelet::config::memory::{MemoryConfig, SwapBehavior};
 use kontiki_kubelet::config::sysctls::SysctlAllowlist;
 use kontiki_kubelet::config::threshold::{
-    Signal, ThresholdTexts, UnparsedThresholds, default_hard,
+    Signal, ThresholdTexts, UnparsedThresholds, default_hard_thresholds,
 };
 use kontiki_kubelet::config::{
     EvictionConfig, IMAGE_PULLS_MAX_DEFAULT, ImageGcConfig, ShutdownGroup, ShutdownGroups,
@@ -43,17 +43,17 @@ pub(crate) struct NodeResources {
 }
 
 /// Parses `NAME=VALUE`, or `NAME<VALUE` as upstream writes thresholds.
-fn pair(text: &str) -> Option<(String, String)> {
+fn parse_pair(text: &str) -> Option<(String, String)> {
     let (name, value) = text.split_once(['=', '<'])?;
     Some((name.trim().to_owned(), value.trim().to_owned()))
 }
 
-fn statements(flag: &str, texts: Option<&Vec<String>>) -> Result<ThresholdTexts> {
-    let all = parse_list(flag, texts.cloned(), pair, "memory.available<100Mi")?;
+fn parse_thresholds(flag: &str, texts: Option<&Vec<String>>) -> Result<ThresholdTexts> {
+    let all = parse_list(flag, texts.cloned(), parse_pair, "memory.available<100Mi")?;
     Ok(all.into_iter().collect())
 }
 
-fn period(flag: &str, text: Option<&String>, default: Duration) -> Result<Duration> {
+fn parse_period(flag: &str, text: Option<&String>, default: Duration) -> Result<Duration> {
     let Some(text) = text else { return Ok(default) };
     duration::parse(text)
         .with_context(|| format!("{flag} {text:?} is not a duration; write it as 1m30s"))
@@ -66,7 +66,7 @@ fn reserved(options: &Options) -> Result<ReservedResources> {
         ("--system-reserved", &options.system_reserved),
     ] {
         let format = "cpu=100m,memory=500Mi,ephemeral-storage=1Gi,pid=1000";
-        for (name, value) in parse_list(flag, texts.clone(), pair, format)? {
+        for (name, value) in parse_list(flag, texts.clone(), parse_pair, format)? {
             let amount: Option<Quantity> = value.parse().ok();
             let amount = amount.filter(|a| !a.is_negative());
             let invalid = || format!("{flag} {name}={value} is not valid; write it as {format}");
@@ -86,18 +86,18 @@ fn reserved(options: &Options) -> Result<ReservedResources> {
 fn eviction(options: &Options) -> Result<EvictionConfig> {
     let flag = "--eviction-soft-grace-period";
     let mut soft_grace_periods = BTreeMap::new();
-    for (signal, text) in statements(flag, options.eviction_soft_grace_period.as_ref())? {
-        let parsed = period(flag, Some(&text), Duration::ZERO)?;
+    for (signal, text) in parse_thresholds(flag, options.eviction_soft_grace_period.as_ref())? {
+        let parsed = parse_period(flag, Some(&text), Duration::ZERO)?;
         soft_grace_periods.insert(signal, parsed);
     }
     let thresholds = UnparsedThresholds {
         hard: match &options.eviction_hard {
-            Some(texts) => statements("--eviction-hard", Some(texts))?,
-            None => default_hard(),
+            Some(texts) => parse_thresholds("--eviction-hard", Some(texts))?,
+            None => default_hard_thresholds(),
         },
-        soft: statements("--eviction-soft", options.eviction_soft.as_ref())?,
+        soft: parse_thresholds("--eviction-soft", options.eviction_soft.as_ref())?,
         soft_grace_periods,
-        min_reclaim: statements(
+        min_reclaim: parse_thresholds(
             "--eviction-minimum-reclaim",
             options.eviction_minimum_reclaim.as_ref(),
         )?,
@@ -107,7 +107,7 @@ fn eviction(options: &Options) -> Result<EvictionConfig> {
         thresholds: thresholds
             .parse()
             .context("the eviction thresholds are not valid")?,
-        pressure_transition_period: period(
+        pressure_transition_period: parse_period(
             "--eviction-pressure-transition-period",
             options.eviction_pressure_transition_period.as_ref(),
             defaults.pressure_transition_period,
@@ -133,7 +133,7 @@ fn image_gc(options: &Options) -> Result<ImageGcConfig> {
     Ok(ImageGcConfig {
         high_threshold_percent: high,
         low_threshold_percent: low,
-        min_age: period(
+        min_age: parse_period(
             "--minimum-image-ttl-duration",
             options.minimum_image_ttl_duration.as_ref(),
             defaults.min_age,
@@ -152,14 +152,14 @@ fn shutdown_groups(options: &Options) -> Result<ShutdownGroups> {
     let flag = "--shutdown-grace-period-by-pod-priority";
     let texts = options.shutdown_grace_period_by_pod_priority.clone();
     let by_priority = parse_list(flag, texts, group, "0=60s")?;
-    let total = period(
+    let total = parse_period(
         "--shutdown-grace-period",
         options.shutdown_grace_period.as_ref(),
         Duration::ZERO,
     )?;
     let flag = "--shutdown-grace-period-critical-pods";
     let text = options.shutdown_grace_period_critical_pods.as_ref();
-    let critical = period(flag, text, Duration::ZERO)?;
+    let critical = parse_period(flag, text, Duration::ZERO)?;
     if critical > total {
         bail!("{flag} is a part of --shutdown-grace-period, and cannot be longer");
     }
@@ -193,8 +193,8 @@ fn memory(options: &Options) -> Result<MemoryConfig> {
     };
     Ok(MemoryConfig {
         swap_behavior,
-        fails_with_swap: options.fail_swap_on == Some(true),
-        kills_single_process: options.single_process_oom_kill == Some(true),
+        fail_swap_on: options.fail_swap_on == Some(true),
+        single_process_oom_kill: options.single_process_oom_kill == Some(true),
     })
 }
 
@@ -267,8 +267,8 @@ mod tests {
     fn without_options_the_node_has_upstreams_thresholds() {
         let resolved = resolve("");
         assert_eq!(resolved.eviction, EvictionConfig::default());
-        let kept = resolved.eviction.hard_threshold(Signal::MemoryAvailable, 0);
-        assert_eq!((kept, resolved.shutdown_groups.len()), (100 << 20, 0));
+        let threshold = resolved.eviction.hard_threshold(Signal::MemoryAvailable, 0);
+        assert_eq!((threshold, resolved.shutdown_groups.len()), (100 << 20, 0));
     }
 
     #[test]
@@ -285,9 +285,9 @@ mod tests {
             pids: 50,
         };
         assert_eq!(resolved.reserved, reserved);
-        let kept = |s, capacity| resolved.eviction.hard_threshold(s, capacity);
-        assert_eq!(kept(Signal::MemoryAvailable, 0), 1 << 30);
-        assert_eq!(kept(Signal::NodeFsAvailable, 1000), 50);
+        let threshold = |s, capacity| resolved.eviction.hard_threshold(s, capacity);
+        assert_eq!(threshold(Signal::MemoryAvailable, 0), 1 << 30);
+        assert_eq!(threshold(Signal::NodeFsAvailable, 1000), 50);
         let groups = resolved.shutdown_groups.iter();
         let groups: Vec<_> = groups
             .map(|g| (g.priority, g.grace_period.as_secs()))

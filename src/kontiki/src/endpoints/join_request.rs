@@ -7,7 +7,7 @@ use kontiki_raft::MemberStatus;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::hex;
+use super::format_member_id;
 use crate::cluster::ClusterSettings;
 
 /// The maximum skew between masters, in minor versions.
@@ -146,8 +146,9 @@ pub(super) fn check(
             conflicts.join("; ")
         )));
     }
-    let is_same_machine =
-        |member: &MemberStatus| request.node_id.as_deref() == Some(hex(member.id).as_str());
+    let is_same_machine = |member: &MemberStatus| {
+        request.node_id.as_deref() == Some(format_member_id(member.id).as_str())
+    };
     for member in members
         .iter()
         .filter(|member| member.healthy && !is_same_machine(member))
@@ -157,7 +158,7 @@ pub(super) fn check(
         if !same_name && !same_address {
             continue;
         }
-        let id = hex(member.id);
+        let id = format_member_id(member.id);
         let mut error = ApiError::new(
             Reason::Conflict,
             format!(
@@ -296,7 +297,7 @@ pub(super) mod tests {
         );
         // A machine can continue its own interrupted join.
         let mut same = request(2);
-        same.node_id = Some(hex(2));
+        same.node_id = Some(format_member_id(2));
         assert!(seeds(&same, &[member(1, true), member(2, true)]).is_ok());
     }
 
@@ -333,19 +334,19 @@ pub(super) mod tests {
         ] {
             assert_eq!(is_supported_skew(v, VERSION), is_supported, "{v}");
         }
-        let changed = |f: &dyn Fn(&mut JoinRequest)| {
+        let error_after = |f: &dyn Fn(&mut JoinRequest)| {
             let mut r = request(2);
             f(&mut r);
             seeds(&r, &[member(1, true)])
                 .expect_err("refused")
                 .to_string()
         };
-        let e = changed(&|r| r.version = "v1.38.0".into());
+        let e = error_after(&|r| r.version = "v1.38.0".into());
         assert!(
             e.contains("runs v1.38.0") && e.contains("one minor version apart"),
             "{e}"
         );
-        let e = changed(&|r| {
+        let e = error_after(&|r| {
             r.settings
                 .insert("clusterCidr".into(), "10.1.0.0/16".into());
         });
@@ -353,7 +354,7 @@ pub(super) mod tests {
             e.contains("clusterCidr is 10.244.0.0/16 and not 10.1.0.0/16"),
             "{e}"
         );
-        assert!(changed(&|r| r.name = "a_b".into()).contains("\"a_b\""));
-        assert!(changed(&|r| r.peer_address = "here".into()).contains("\"here\""));
+        assert!(error_after(&|r| r.name = "a_b".into()).contains("\"a_b\""));
+        assert!(error_after(&|r| r.peer_address = "here".into()).contains("\"here\""));
     }
 }

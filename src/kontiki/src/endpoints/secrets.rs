@@ -1,12 +1,12 @@
 //! The HTTP endpoints for the encryption of Secrets: report its status, rotate the key, and delete a Secret that cannot be decrypted.
 
 use kontiki_api::{ApiError, Reason};
+use kontiki_apiserver::custom_endpoints::{EndpointRequest, EndpointResponse};
 use kontiki_apiserver::encryption::EncryptedStore;
-use kontiki_apiserver::endpoints::{EndpointRequest, EndpointResponse};
 use kontiki_raft::MemberStatus;
 use serde_json::{Value, json};
 
-use super::hex;
+use super::format_member_id;
 
 /// Answers `GET secrets`, `POST secrets/rotate-key` and `DELETE secrets/NAMESPACE/NAME`.
 ///
@@ -23,9 +23,9 @@ pub(super) async fn answer(
             let status = encryption.status().await?;
             let masters = members.iter().map(|m| {
                 json!({
-                    "id": hex(m.id),
+                    "id": format_member_id(m.id),
                     "name": m.member.name,
-                    "hasAllKeys": !status.keys.is_empty() && status.up_to_date.contains(&m.id),
+                    "hasAllKeys": !status.keys.is_empty() && status.members_with_all_keys.contains(&m.id),
                 })
             });
             let masters: Vec<Value> = masters.collect();

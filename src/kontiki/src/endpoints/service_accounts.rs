@@ -2,7 +2,7 @@
 
 use kontiki_api::object::time_text;
 use kontiki_api::{ApiError, Reason};
-use kontiki_apiserver::endpoints::{EndpointRequest, EndpointResponse};
+use kontiki_apiserver::custom_endpoints::{EndpointRequest, EndpointResponse};
 use kontiki_apiserver::service_account_keys::ServiceAccountKeys;
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ pub(super) async fn answer(
         json!({
             "id": key.id,
             "algorithm": key.algorithm.name(),
-            "signs": key.signs,
+            "signs": key.is_signing,
             "signsFrom": key.signs_from.map(time_text),
             "validUntil": key.valid_until.map(time_text),
         })

@@ -40,7 +40,7 @@ struct Condition {
 }
 
 /// Updates the console until the process exits.
-pub(super) async fn follow(role: Role, console: &Console) -> Infallible {
+pub(super) async fn poll_readiness(role: Role, console: &Console) -> Infallible {
     let mut remote = None;
     loop {
         let is_ready = match check(role, &mut remote).await {
@@ -73,14 +73,16 @@ async fn check(role: Role, remote: &mut Option<(RestClient, String)>) -> Result<
     let (api, node) = match remote {
         Some(connected) => connected,
         none => {
-            let options = config::with_file(config::Options::default(), None)?;
+            let options = config::merge_config_file(config::Options::default(), None)?;
             let host = HostFacts::read(options.pod_bridge.as_deref()).await;
             let config = Config::resolve(options, &host)?;
             none.insert((connect(role, &config)?, config.node_name))
         }
     };
-    let get =
-        |path: String| async move { api.raw(http::Method::GET, &path, "", Bytes::new()).await };
+    let get = |path: String| async move {
+        api.request_raw(http::Method::GET, &path, "", Bytes::new())
+            .await
+    };
     if !role.runs_pods() {
         get("/readyz".into()).await?;
         return Ok(());

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use kontiki_machine::config::InitConfig;
 use kontiki_machine::{LaunchSpec, MachineConfig, diff};
 use kontiki_os::api::{self, MachineAction};
@@ -67,7 +67,7 @@ impl MachineApi {
 
     /// The arguments and environment of the node process: normally `kontiki join`, but after a bootstrap request `kontiki server` (a
     /// master) or `kontiki up` (a master that runs pods), which create the cluster.
-    pub(super) fn launch(&self, config: &MachineConfig) -> LaunchSpec {
+    pub(super) fn launch_spec(&self, config: &MachineConfig) -> LaunchSpec {
         match &*self.bootstrap.lock() {
             Some(init) => config.bootstrap_launch_spec(init),
             None => config.launch_spec(),
@@ -102,7 +102,7 @@ impl MachineApi {
         match api::serve(&tls.identity, &tls.ca_pem, self.clone(), &group).await {
             Ok(_) => *self.server.lock() = Some((tls, group)),
             // The node can run without the machine API.
-            Err(e) => tracing::error!(error = chain(&e), "the machine API is not served"),
+            Err(e) => tracing::error!(error = error_chain(&e), "the machine API is not served"),
         }
     }
 }
@@ -128,13 +128,13 @@ impl api::MachineControl for MachineApi {
     }
 
     fn apply_config(&self, config: &str, dry_run: bool) -> Result<String, String> {
-        let new = machine::check(config)
+        let new = machine::parse_and_validate(config)
             .map_err(|e| format!("the machine config is not valid: {e:#}"))?;
         let mut current = self.config.lock();
         let Some(old) = &*current else {
             return Err("this machine has not found its machine config yet".to_owned());
         };
-        let text = machine::compare(old, &new).map_err(|e| e.to_string())?;
+        let text = machine::describe_changes(old, &new).map_err(|e| e.to_string())?;
         let action = diff::changes(old, &new).iter().map(|c| c.action).max();
         let (Some(action), false) = (action, dry_run) else {
             return Ok(text);
@@ -149,7 +149,7 @@ impl api::MachineControl for MachineApi {
         }
         ConfigStore::default()
             .apply(old, &new)
-            .map_err(|e| chain(&e))?;
+            .map_err(|e| error_chain(&e))?;
         let arguments = new.kernel.arguments.clone();
         *current = Some(new);
         match action {
@@ -219,28 +219,28 @@ mod tests {
             }),
             ..InitConfig::default()
         };
-        let document = |role| MachineConfig {
+        let machine_config = |role| MachineConfig {
             cluster: ClusterConfig {
                 endpoints: vec!["192.0.2.1:6443".into()],
                 token: Some("abcdef.0123456789abcdef".into()),
-                ca_pin: Some(ca.pin().expect("a pin")),
+                ca_pin: Some(ca.public_key_pin().expect("a pin")),
                 init: None,
             },
             ..MachineConfig::new(role)
         };
         let refused = |ca: &Ca| api.bootstrap(init(ca)).expect_err("refused");
         assert!(refused(&ca).contains("not found its machine config"));
-        api.set_config(&document(Role::Worker), &tasks).await;
+        api.set_config(&machine_config(Role::Worker), &tasks).await;
         assert!(refused(&ca).contains("this machine is a worker"));
-        let master = document(Role::Master);
+        let master = machine_config(Role::Master);
         api.set_config(&master, &tasks).await;
         assert!(refused(&other).contains("is not the pin"));
         // The master waits to join until it is bootstrapped. Then it runs `kontiki server`, the command of a master, which creates the
         // cluster.
-        assert_eq!(api.launch(&master).arguments[0], "join");
+        assert_eq!(api.launch_spec(&master).arguments[0], "join");
         api.bootstrap(init(&ca)).expect("the bootstrap is accepted");
         api.config_changed().await;
-        assert_eq!(api.launch(&master).arguments, ["server"]);
+        assert_eq!(api.launch_spec(&master).arguments, ["server"]);
         api.console.update(|s| s.health = console::READY.into());
         assert!(refused(&ca).contains("already belongs to a cluster"));
         tasks.stop().await;

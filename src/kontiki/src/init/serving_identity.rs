@@ -8,7 +8,7 @@ use std::path::Path;
 use jiff::Timestamp;
 use kontiki_machine::config::ApiConfig;
 use kontiki_pki::rotation::Validity;
-use kontiki_pki::{Identity, MACHINE_NAME, ca, files};
+use kontiki_pki::{Identity, MACHINE_API_DNS_NAME, ca, files};
 
 use crate::machine;
 
@@ -17,7 +17,7 @@ pub(super) const PKI_DIR: &str = "/etc/kontiki/pki";
 
 /// Returns the kubelet's certificate if the CA of the machine config issued it, else the certificate in the machine config.
 pub(super) fn load(pki_dir: &Path, api: &ApiConfig) -> Identity {
-    kubelet_identity(pki_dir, &api.ca).unwrap_or_else(|| machine::identity(api))
+    kubelet_identity(pki_dir, &api.ca).unwrap_or_else(|| machine::api_identity(api))
 }
 
 fn kubelet_identity(pki_dir: &Path, ca_pem: &str) -> Option<Identity> {
@@ -29,10 +29,12 @@ fn kubelet_identity(pki_dir: &Path, ca_pem: &str) -> Option<Identity> {
         Some(Identity { cert_pem, key_pem })
     };
     let identity = worker_identity().or_else(master_identity)?;
-    let is_same_ca = ca::pin(&read("ca.crt")?).ok()? == ca::pin(ca_pem).ok()?;
+    let is_same_ca =
+        ca::public_key_pin(&read("ca.crt")?).ok()? == ca::public_key_pin(ca_pem).ok()?;
     let names = ca::subject_alt_names(&identity.cert_pem).ok()?;
-    let is_valid = Validity::of(&identity.cert_pem).ok()?.not_after > Timestamp::now();
-    let is_usable = is_same_ca && is_valid && names.dns_names.iter().any(|n| n == MACHINE_NAME);
+    let is_valid = Validity::from_pem(&identity.cert_pem).ok()?.not_after > Timestamp::now();
+    let is_usable =
+        is_same_ca && is_valid && names.dns_names.iter().any(|n| n == MACHINE_API_DNS_NAME);
     is_usable.then_some(identity)
 }
 
@@ -48,17 +50,17 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (ca, other) = ["a", "b"].map(|n| Ca::create(n).expect("made")).into();
         let issue = |ca: &Ca, profile| ca.issue(&profile).expect("issued");
-        let own = issue(&ca, Profile::machine(Lifetime::Week));
+        let configured = issue(&ca, Profile::machine_api(Lifetime::Week));
         let api = ApiConfig {
             ca: ca.cert_pem().to_owned(),
-            certificate: own.cert_pem.clone(),
-            key: own.key_pem.as_str().into(),
+            certificate: configured.cert_pem.clone(),
+            key: configured.key_pem.as_str().into(),
         };
         let loaded = || load(dir.path(), &api).cert_pem;
         let write = |name: &str, text: &str| {
             files::write(&dir.path().join(name), text, true).expect("written");
         };
-        assert_eq!(loaded(), own.cert_pem);
+        assert_eq!(loaded(), configured.cert_pem);
         let worker = NodeIdentity {
             name: "w1".into(),
             address: "192.0.2.1".parse().expect("an address"),
@@ -68,10 +70,14 @@ mod tests {
         write("ca.crt", ca.cert_pem());
         assert_eq!(loaded(), node.cert_pem);
         write("ca.crt", other.cert_pem());
-        assert_eq!(loaded(), own.cert_pem, "it has joined another cluster");
+        assert_eq!(
+            loaded(),
+            configured.cert_pem,
+            "it has joined another cluster"
+        );
         write("ca.crt", ca.cert_pem());
         write("kubelet-server.pem", "");
-        assert_eq!(loaded(), own.cert_pem);
+        assert_eq!(loaded(), configured.cert_pem);
         write("kubelet.crt", &node.cert_pem);
         write("kubelet.key", &node.key_pem);
         assert_eq!(

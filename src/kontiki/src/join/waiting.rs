@@ -28,7 +28,7 @@ const CONNECTIONS_MAX: usize = 16;
 ///
 /// # Errors
 /// The port is in use, or the master belongs to another cluster.
-pub(super) async fn discover(target: &JoinTarget, config: &Config) -> Result<String> {
+pub(super) async fn wait_for_cluster_ca(target: &JoinTarget, config: &Config) -> Result<String> {
     let address = SocketAddr::new(config.bind_address, config.secure_port);
     let listener = TcpListener::bind(address)
         .await
@@ -44,7 +44,7 @@ async fn discover_with_retries(target: &JoinTarget) -> Result<String, DiscoveryE
     let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
     let mut is_logged = false;
     loop {
-        match target.discover().await {
+        match target.discover_ca().await {
             Err(DiscoveryError::Call(CallError::Unavailable { .. })) => {}
             other => return other,
         }
@@ -98,17 +98,17 @@ mod tests {
         let (waiting, machine) = (bind().await, bind().await);
         let address = |l: &TcpListener| l.local_addr().expect("bound");
         let (at, to) = (address(&waiting), address(&machine));
-        let talk = async {
+        let exchange = async {
             let mut client = TcpStream::connect(at).await.expect("connected");
             client.write_all(b"hello").await.expect("sent");
             let (mut server, _) = machine.accept().await.expect("forwarded");
-            let mut heard = [0; 5];
-            server.read_exact(&mut heard).await.expect("received");
-            assert_eq!(&heard, b"hello");
+            let mut received = [0; 5];
+            server.read_exact(&mut received).await.expect("received");
+            assert_eq!(&received, b"hello");
             client
         };
         let mut client = tokio::select! {
-            client = talk => client,
+            client = exchange => client,
             never = forward(&waiting, to) => match never {},
         };
         let rest = client.read(&mut [0; 1]).await;

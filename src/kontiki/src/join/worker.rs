@@ -15,10 +15,10 @@ use kontiki_join::preflight::{self, PreflightError};
 use kontiki_pki::{BootstrapToken, Identity, files};
 use kontiki_reconcile::{CallError, Client};
 
-use super::{JoinTarget, check_port, with_cluster_settings};
+use super::{JoinTarget, check_port_is_free, with_cluster_settings};
 use crate::agent::{self, JoinedWorker};
 use crate::certificates::node_identity;
-use crate::cluster::{ClusterSettings, DiskState, MembershipRecord, Stage};
+use crate::cluster::{ClusterSettings, DiskState, MembershipRecord, MembershipStage};
 use crate::config::{Config, Options};
 use crate::version::VERSION;
 
@@ -41,8 +41,8 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
     } else {
         check_disk(target, &config)?;
     }
-    check_port(config.bind_address, config.kubelet_port, "a kubelet")?;
-    let ca_pem = target.discover().await?;
+    check_port_is_free(config.bind_address, config.kubelet_port, "a kubelet")?;
+    let ca_pem = target.discover_ca().await?;
     let remote = RestClient::new(&RemoteConfig {
         masters: target.masters.clone(),
         ca_pem: ca_pem.clone(),
@@ -56,11 +56,11 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
         Err(PreflightError::Call(CallError::Refused(e)))
             if e.reason() == Reason::Unauthorized && e.to_string() == "Unauthorized" =>
         {
-            bail!(target.unknown_token(""))
+            bail!(target.unknown_token_message(""))
         }
         Err(e) => return Err(e.into()),
     };
-    let conflicts = settings.conflicts(&ClusterSettings::requested(&options, &config));
+    let conflicts = settings.conflicts(&ClusterSettings::explicitly_set(&options, &config));
     if !conflicts.is_empty() {
         bail!(
             "the options conflict with the cluster: {}; remove them, because they cannot be changed after the cluster was created",
@@ -87,7 +87,7 @@ fn check_cluster(target: &JoinTarget, ca_pem: &str, config: &Config) -> Result<(
             "{} holds a worker of another cluster, whose CA has pin {}: remove it with `kontiki leave`, or, if that cluster is gone, \
              `kontiki reset`",
             config.data_dir.display(),
-            kontiki_pki::ca::pin(ca_pem)?
+            kontiki_pki::ca::public_key_pin(ca_pem)?
         );
     }
     Ok(())
@@ -96,8 +96,11 @@ fn check_cluster(target: &JoinTarget, ca_pem: &str, config: &Config) -> Result<(
 /// Refuses if the disk belongs to a master, or has the CA of another cluster.
 fn check_disk(target: &JoinTarget, config: &Config) -> Result<()> {
     let disk = DiskState::read(config)?;
-    let is_member = matches!(disk.stage(), Some(Stage::Joining { .. } | Stage::Member));
-    if is_member || disk.store.is_some() || disk.pki.is_some() {
+    let is_member = matches!(
+        disk.stage(),
+        Some(MembershipStage::Joining { .. } | MembershipStage::Member)
+    );
+    if is_member || disk.store_owner.is_some() || disk.pki.is_some() {
         bail!(
             "{} and {} belong to a master; `kontiki reset` empties them, and a worker beside it needs directories and ports of its own",
             config.data_dir.display(),
@@ -123,12 +126,16 @@ fn write(
         files::write(path, text, is_secret).context("the certificate cannot be saved")
     };
     write_file(&agent::ca_path(config), ca_pem, false)?;
-    write_file(&agent::client_path(config), &identity.to_pem(), true)?;
-    let stage = Stage::Worker {
+    write_file(
+        &agent::client_certificate_path(config),
+        &identity.to_pem(),
+        true,
+    )?;
+    let stage = MembershipStage::Worker {
         node: config.node_name.clone(),
         masters: target.masters.clone(),
         known: Vec::new(),
-        cluster: remote.cluster(),
+        cluster: remote.cluster_id(),
     };
     MembershipRecord::new(stage, ClusterSettings::of(config)).write(&config.data_dir)
 }

@@ -12,8 +12,8 @@ use kontiki_os::api::MachineClient;
 use kontiki_reconcile::CallError;
 use tokio::time::Instant;
 
-use super::init::BOOTSTRAP;
-use crate::access::ClusterAccess;
+use super::init::BOOTSTRAP_FILE;
+use crate::cluster_access::ClusterAccess;
 
 /// How long the first master may take until its API server answers.
 const START_TIMEOUT: Duration = Duration::from_mins(5);
@@ -21,19 +21,19 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Options of `machine bootstrap`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Bootstrap {
+pub(crate) struct BootstrapArgs {
     /// The master, by address or name [default: the server of the kubeconfig, which may be a load balancer in front of the masters]
     #[arg(long, value_name = "HOST")]
     node: Option<String>,
     /// The CA and tokens of the cluster, from `kontiki machine init`
-    #[arg(long, short, value_name = "FILE", default_value = BOOTSTRAP)]
+    #[arg(long, short, value_name = "FILE", default_value = BOOTSTRAP_FILE)]
     filename: PathBuf,
     #[command(flatten)]
     access: ClusterAccess,
 }
 
-pub(super) async fn run(args: &Bootstrap, out: &mut impl Write) -> Result<()> {
-    let machine_config = super::read(&args.filename)?;
+pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()> {
+    let machine_config = super::read_machine_config(&args.filename)?;
     let init = machine_config.cluster.init.with_context(|| {
         format!(
             "{} cannot bootstrap a cluster: there is no `cluster.init`",
@@ -43,7 +43,7 @@ pub(super) async fn run(args: &Bootstrap, out: &mut impl Write) -> Result<()> {
     let path = args.access.path();
     let kubeconfig = Kubeconfig::read(&path)?;
     let remote = RestClient::new(&kubeconfig.clone().into())?;
-    if answers(&remote).await {
+    if api_server_responds(&remote).await {
         bail!(
             "a cluster answers at {}: it is already bootstrapped",
             kubeconfig.server
@@ -56,7 +56,7 @@ pub(super) async fn run(args: &Bootstrap, out: &mut impl Write) -> Result<()> {
     let mut machine = MachineClient::connect(node, &kubeconfig.ca_pem, &identity).await?;
     machine.bootstrap(&init).await?;
     let started_at = Instant::now();
-    while !answers(&remote).await {
+    while !api_server_responds(&remote).await {
         ensure!(
             started_at.elapsed() < START_TIMEOUT,
             "the machine is bootstrapped, but no API server answers at {} yet: `kontiki machine status` or its console say why",
@@ -72,9 +72,9 @@ pub(super) async fn run(args: &Bootstrap, out: &mut impl Write) -> Result<()> {
 }
 
 /// Whether a master responds, ready or not.
-async fn answers(remote: &RestClient) -> bool {
+async fn api_server_responds(remote: &RestClient) -> bool {
     let answer = remote
-        .raw(http::Method::GET, "/readyz", "", Bytes::new())
+        .request_raw(http::Method::GET, "/readyz", "", Bytes::new())
         .await;
     !matches!(answer, Err(CallError::Unavailable { .. }))
 }

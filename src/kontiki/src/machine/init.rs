@@ -13,9 +13,9 @@ use kontiki_pki::{BootstrapToken, Ca, Identity, Lifetime, Profile, files, kubeco
 use serde_json::{Value, json};
 
 /// The file for `machine bootstrap`.
-pub(super) const BOOTSTRAP: &str = "bootstrap.yaml";
+pub(super) const BOOTSTRAP_FILE: &str = "bootstrap.yaml";
 /// The variables of the terraform modules. Terraform loads files with this suffix automatically.
-pub(super) const TERRAFORM: &str = "kontiki.auto.tfvars.json";
+pub(super) const TERRAFORM_VARIABLES_FILE: &str = "kontiki.auto.tfvars.json";
 
 /// Options of `machine init`.
 #[derive(Debug, clap::Args)]
@@ -40,7 +40,7 @@ struct Secrets {
     master_token: BootstrapToken,
     worker_token: BootstrapToken,
     /// The initial serving certificate of the machine API.
-    api: Identity,
+    api_identity: Identity,
 }
 
 impl Secrets {
@@ -49,7 +49,7 @@ impl Secrets {
     fn create(api_lifetime: Lifetime) -> Result<Secrets> {
         let ca = Ca::create("kubernetes")?;
         Ok(Secrets {
-            api: ca.issue(&Profile::machine(api_lifetime))?,
+            api_identity: ca.issue(&Profile::machine_api(api_lifetime))?,
             ca,
             master_token: BootstrapToken::random()?,
             worker_token: BootstrapToken::random()?,
@@ -67,7 +67,7 @@ impl Secrets {
     }
 
     /// The part of a machine config that creates a cluster: CA and initial tokens.
-    fn bootstrap(&self) -> MachineConfig {
+    fn bootstrap_config(&self) -> MachineConfig {
         let init = InitConfig {
             ca: Some(KeyPair {
                 certificate: self.ca.cert_pem().to_owned(),
@@ -96,7 +96,7 @@ impl Secrets {
         } else {
             Role::Master
         };
-        let pin = self.ca.pin()?;
+        let pin = self.ca.public_key_pin()?;
         let config = |role, token: &BootstrapToken| MachineConfig {
             cluster: ClusterConfig {
                 endpoints: endpoints.to_vec(),
@@ -106,8 +106,8 @@ impl Secrets {
             },
             api: Some(ApiConfig {
                 ca: self.ca.cert_pem().to_owned(),
-                certificate: self.api.cert_pem.clone(),
-                key: self.api.key_pem.as_str().into(),
+                certificate: self.api_identity.cert_pem.clone(),
+                key: self.api_identity.key_pem.as_str().into(),
             }),
             ..MachineConfig::new(role)
         };
@@ -118,12 +118,12 @@ impl Secrets {
     }
 
     /// The variable `secrets` of the terraform modules.
-    fn terraform(&self) -> Result<Value> {
+    fn terraform_variables(&self) -> Result<Value> {
         Ok(json!({"secrets": {
-            "api_certificate": self.api.cert_pem,
-            "api_key": self.api.key_pem,
+            "api_certificate": self.api_identity.cert_pem,
+            "api_key": self.api_identity.key_pem,
             "ca_certificate": self.ca.cert_pem(),
-            "ca_pin": self.ca.pin()?,
+            "ca_pin": self.ca.public_key_pin()?,
             "master_token": self.master_token.text(),
             "worker_token": self.worker_token.text(),
         }}))
@@ -138,12 +138,12 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
         Lifetime::SameAsCa
     })?;
     let (server, mut outputs) = if args.terraform {
-        let text = format!("{:#}\n", secrets.terraform()?);
+        let text = format!("{:#}\n", secrets.terraform_variables()?);
         let purpose = "the machines' secrets, which terraform reads from here";
         // The address is only known after `terraform apply`, whose output has the command to set it.
         (
             "https://127.0.0.1:6443".to_owned(),
-            vec![(TERRAFORM, purpose, text)],
+            vec![(TERRAFORM_VARIABLES_FILE, purpose, text)],
         )
     } else {
         let configs = secrets.machine_configs(&args.endpoint, args.pods_on_masters)?;
@@ -156,12 +156,12 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
         (format!("https://{}", args.endpoint[0]), outputs)
     };
     let (bootstrap, admin) = (
-        secrets.bootstrap().to_yaml(),
+        secrets.bootstrap_config().to_yaml(),
         secrets.admin_kubeconfig(&server)?,
     );
     outputs.extend([
         (
-            BOOTSTRAP,
+            BOOTSTRAP_FILE,
             "the cluster's initial secrets, for `kontiki machine bootstrap`",
             bootstrap,
         ),
@@ -192,7 +192,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(crate) fn initialise(dir: &Path, terraform: bool) -> Result<String> {
+    pub(crate) fn run_machine_init(dir: &Path, terraform: bool) -> Result<String> {
         let endpoint = if terraform {
             vec![]
         } else {
@@ -209,11 +209,12 @@ pub(super) mod tests {
     #[test]
     fn the_machine_configs_are_valid_and_have_common_secrets() {
         let dir = tempfile::tempdir().expect("a directory");
-        let out = initialise(dir.path(), false).expect("written");
+        let out = run_machine_init(dir.path(), false).expect("written");
         assert_eq!(out.lines().count(), 4, "{out}");
-        let machine_config = |name: &str| crate::machine::read(&dir.path().join(name)).expect(name);
+        let machine_config =
+            |name: &str| crate::machine::read_machine_config(&dir.path().join(name)).expect(name);
         let [bootstrap, master, worker] =
-            [BOOTSTRAP, "master.yaml", "worker.yaml"].map(machine_config);
+            [BOOTSTRAP_FILE, "master.yaml", "worker.yaml"].map(machine_config);
         let init = bootstrap
             .cluster
             .init
@@ -228,7 +229,7 @@ pub(super) mod tests {
             (Role::MasterWorker, Role::Worker)
         );
         // The secrets of a cluster are not overwritten.
-        let e = initialise(dir.path(), false).expect_err("there already");
+        let e = run_machine_init(dir.path(), false).expect_err("there already");
         assert!(e.to_string().contains("already exists"), "{e}");
     }
 
@@ -237,20 +238,22 @@ pub(super) mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let read = |dir: &Path, name: &str| std::fs::read_to_string(dir.join(name)).expect(name);
         let (config_dir, terraform) = (dir.path().join("a"), dir.path().join("b"));
-        for (at, is_terraform, files) in [
+        for (output_dir, is_terraform, files) in [
             (&config_dir, false, &["master.yaml", "worker.yaml"][..]),
-            (&terraform, true, &[TERRAFORM][..]),
+            (&terraform, true, &[TERRAFORM_VARIABLES_FILE][..]),
         ] {
-            initialise(at, is_terraform).expect("written");
-            let bootstrap = crate::machine::read(&at.join(BOOTSTRAP)).expect("valid");
+            run_machine_init(output_dir, is_terraform).expect("written");
+            let bootstrap = crate::machine::read_machine_config(&output_dir.join(BOOTSTRAP_FILE))
+                .expect("valid");
             let ca = bootstrap.cluster.init.and_then(|i| i.ca).expect("a CA");
             let line = ca.key.expose().lines().nth(1).expect("a key").to_owned();
-            assert!(read(at, BOOTSTRAP).contains(&line));
+            assert!(read(output_dir, BOOTSTRAP_FILE).contains(&line));
             for name in files {
-                assert!(!read(at, name).contains(&line), "{name}");
+                assert!(!read(output_dir, name).contains(&line), "{name}");
             }
         }
-        let variables: Value = serde_json::from_str(&read(&terraform, TERRAFORM)).expect("JSON");
+        let variables: Value =
+            serde_json::from_str(&read(&terraform, TERRAFORM_VARIABLES_FILE)).expect("JSON");
         let secrets = variables["secrets"].as_object().expect("an object");
         assert_eq!(secrets.len(), 6);
     }

@@ -14,7 +14,7 @@ use kontiki_os::console;
 use kontiki_pki::Identity;
 use tokio::time::Instant;
 
-use crate::access::ClusterAccess;
+use crate::cluster_access::ClusterAccess;
 
 const MIB: u64 = 1 << 20;
 /// The machine reverts an upgrade that is not ready after ten minutes, and needs time to boot the old version.
@@ -196,7 +196,7 @@ async fn run_on(
             machine.upgrade(&u.image).await?;
             writeln!(out, "has the new version, and boots it")?;
             let poll_status = async || connect().await?.status().await;
-            let after = until_ready(&before, poll_status).await?;
+            let after = wait_for_upgrade(&before, poll_status).await?;
             writeln!(out, "ready with {}", after.version)?;
         }
         RemoteCommand::Reboot(_) => machine.start_action(MachineAction::Reboot).await?,
@@ -207,7 +207,7 @@ async fn run_on(
 }
 
 /// Waits until the machine has booted from the other A/B image slot and its node is ready.
-async fn until_ready(
+async fn wait_for_upgrade(
     before: &StatusResponse,
     status: impl AsyncFn() -> Result<StatusResponse, ClientError>,
 ) -> Result<StatusResponse> {
@@ -261,8 +261,8 @@ fn format_status(status: &StatusResponse) -> String {
         ),
         ("disk", free(status.disk_available_bytes, status.disk_bytes)),
     ];
-    let known = lines.into_iter().filter(|(_, text)| !text.is_empty());
-    known
+    let non_empty = lines.into_iter().filter(|(_, text)| !text.is_empty());
+    non_empty
         .map(|(label, text)| format!("{label:<8} {text}\n"))
         .collect()
 }
@@ -282,29 +282,37 @@ mod tests {
             ..StatusResponse::default()
         };
         let before = status("1", "root-a", "ready");
-        let away = || Err(ClientError::Refused("it boots".into()));
-        let see = async |answers: [Result<StatusResponse, ClientError>; 4]| {
+        let unreachable = || Err(ClientError::Refused("it boots".into()));
+        let outcome_of = async |answers: [Result<StatusResponse, ClientError>; 4]| {
             let answers = RefCell::new(answers.into_iter());
-            let next = async || answers.borrow_mut().next().unwrap_or_else(away);
-            until_ready(&before, next).await.map_err(|e| e.to_string())
+            let next = async || answers.borrow_mut().next().unwrap_or_else(unreachable);
+            wait_for_upgrade(&before, next)
+                .await
+                .map_err(|e| e.to_string())
         };
-        let (still, starts) = (before.clone(), status("2", "root-b", "starting"));
+        let (not_rebooted, starting) = (before.clone(), status("2", "root-b", "starting"));
         let ready = status("2", "root-b", "ready");
-        let now = see([
-            Ok(still.clone()),
-            away(),
-            Ok(starts.clone()),
+        let outcome = outcome_of([
+            Ok(not_rebooted.clone()),
+            unreachable(),
+            Ok(starting.clone()),
             Ok(ready.clone()),
         ])
         .await;
-        assert_eq!(now, Ok(ready));
-        let back = status("3", "root-a", "starting");
-        let e = see([Ok(still), away(), Ok(starts.clone()), Ok(back)]).await;
+        assert_eq!(outcome, Ok(ready));
+        let rolled_back = status("3", "root-a", "starting");
+        let e = outcome_of([
+            Ok(not_rebooted),
+            unreachable(),
+            Ok(starting.clone()),
+            Ok(rolled_back),
+        ])
+        .await;
         assert!(
             e.expect_err("the machine booted the old slot")
                 .contains("has rolled back")
         );
-        let e = see([away(), away(), away(), Ok(starts)]).await;
+        let e = outcome_of([unreachable(), unreachable(), unreachable(), Ok(starting)]).await;
         assert!(e.expect_err("it hangs").contains("after 15 minutes"));
     }
 

@@ -8,8 +8,8 @@ use kontiki_cli::token::{self, Role, TokenSpec};
 use kontiki_pki::files;
 use serde_json::Value;
 
-use super::init::TERRAFORM;
-use crate::access::ClusterAccess;
+use super::init::TERRAFORM_VARIABLES_FILE;
+use crate::cluster_access::ClusterAccess;
 
 /// The variables with the tokens, and their roles. `Role::Server` is the role of masters.
 const TOKENS: [(&str, Role); 2] = [
@@ -19,9 +19,9 @@ const TOKENS: [(&str, Role); 2] = [
 
 /// Options of `machine renew`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Renew {
+pub(crate) struct RenewArgs {
     /// The variables file from `kontiki machine init --terraform`
-    #[arg(long, short, value_name = "FILE", default_value = TERRAFORM)]
+    #[arg(long, short, value_name = "FILE", default_value = TERRAFORM_VARIABLES_FILE)]
     filename: PathBuf,
     /// How long machines can join with the new tokens, as in 24h or 30d
     #[arg(long, value_name = "DURATION", default_value = "24h")]
@@ -30,12 +30,12 @@ pub(crate) struct Renew {
     access: ClusterAccess,
 }
 
-pub(super) async fn run(args: &Renew, out: &mut impl Write) -> Result<()> {
+pub(super) async fn run(args: &RenewArgs, out: &mut impl Write) -> Result<()> {
     let file = args.filename.display();
     let text = files::read(&args.filename)?.with_context(|| format!("there is no {file}"))?;
     let mut variables: Value =
         serde_json::from_str(&text).with_context(|| format!("{file} is not valid"))?;
-    let ttl = token::ttl(&args.ttl).map_err(|e| anyhow!("--ttl {e}"))?;
+    let ttl = token::parse_ttl(&args.ttl).map_err(|e| anyhow!("--ttl {e}"))?;
     let ttl = Some(ttl.context("--ttl 0: a token that terraform hands to machines has to expire")?);
     let remote = args.access.connect()?;
     for (name, role) in TOKENS {

@@ -11,8 +11,8 @@ use kontiki_raft::Member;
 use kontiki_raft::backup::{BackupReader, check_empty, restore as restore_store};
 use tokio::sync::oneshot;
 
-use super::{ClusterSection, find, transfer};
-use crate::cluster::{self, ClusterSettings, MembershipRecord, Stage};
+use super::{ClusterSection, open_snapshot, transfer};
+use crate::cluster::{self, ClusterSettings, MembershipRecord, MembershipStage};
 use crate::config::{Config, Options};
 use crate::{args, certificates};
 
@@ -29,10 +29,10 @@ pub(crate) async fn restore(
     config: &Config,
 ) -> Result<()> {
     let store = cluster::store_path(config);
-    refuse_running(config).await?;
+    ensure_cluster_is_down(config).await?;
     check_empty(&store)?;
     // The whole snapshot is verified before anything is written.
-    let (location, chunks) = find(&args.read.snapshot, config).await?;
+    let (location, chunks) = open_snapshot(&args.read.snapshot, config).await?;
     let default_key_file = certificates::encryption_key_file(config);
     let key_file = args.encryption_key.clone().unwrap_or(default_key_file);
     let (sender, section) = oneshot::channel();
@@ -50,7 +50,7 @@ pub(crate) async fn restore(
             "{location} does not hold the cluster's keys: it was not taken by `kontiki snapshot`"
         );
     };
-    let requested = ClusterSettings::requested(options, config);
+    let requested = ClusterSettings::explicitly_set(options, config);
     let conflicts = section.settings.conflicts(&requested);
     if !conflicts.is_empty() {
         bail!(
@@ -67,12 +67,12 @@ pub(crate) async fn restore(
         _ => section.keys.install(&dir)?,
     }
     // The membership record is written before the store, so that the next start after an interrupted restore reports a lost store.
-    MembershipRecord::new(Stage::Member, section.settings).write(&config.data_dir)?;
+    MembershipRecord::new(MembershipStage::Member, section.settings).write(&config.data_dir)?;
     let member = Member {
         name: config.node_name.clone(),
         address: config.peer_socket_address().to_string(),
     };
-    let (_, chunks) = find(&args.read.snapshot, config).await?;
+    let (_, chunks) = open_snapshot(&args.read.snapshot, config).await?;
     let restored = transfer::read_blocking(chunks, move |input| {
         Ok(restore_store(BackupReader::open(input)?, &store, member)?)
     })
@@ -98,13 +98,13 @@ pub(crate) async fn restore(
 }
 
 /// Refuses if the cluster of the admin kubeconfig is ready.
-async fn refuse_running(config: &Config) -> Result<()> {
+async fn ensure_cluster_is_down(config: &Config) -> Result<()> {
     let path = config.config_dir.join("admin.kubeconfig");
     if !path.exists() {
         return Ok(());
     }
     let remote = RestClient::from_kubeconfig(&path)?;
-    let request = remote.raw(http::Method::GET, "/readyz", "", Bytes::new());
+    let request = remote.request_raw(http::Method::GET, "/readyz", "", Bytes::new());
     if let Ok(Ok(answer)) = tokio::time::timeout(HEALTH_TIMEOUT, request).await
         && answer.status.is_success()
     {

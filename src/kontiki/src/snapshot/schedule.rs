@@ -17,7 +17,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{SnapshotSource, name, size, transfer};
+use super::{SnapshotSource, format_size, snapshot_name, transfer};
 use crate::config::SnapshotConfig;
 use crate::node_events::NodeEvents;
 
@@ -107,10 +107,10 @@ impl SnapshotSchedule {
     async fn run(mut self) {
         let mut not_before = Instant::now() + START_DELAY.min(self.interval);
         loop {
-            if !self.wait_for_turn().await {
+            if !self.wait_until_responsible().await {
                 return;
             }
-            let due = match self.due().await {
+            let due = match self.time_until_due().await {
                 Ok(due) => Instant::now() + due,
                 Err(error) => {
                     self.report_failure(&error);
@@ -120,11 +120,11 @@ impl SnapshotSchedule {
             };
             tokio::time::sleep_until(due.max(not_before)).await;
             // Meanwhile another master may have become the leader, or have taken the snapshot.
-            let is_responsible = self.destination.is_local() || self.leadership.borrow().leads;
-            if !is_responsible || !matches!(self.due().await, Ok(Duration::ZERO)) {
+            let is_responsible = self.destination.is_local() || self.leadership.borrow().is_leader;
+            if !is_responsible || !matches!(self.time_until_due().await, Ok(Duration::ZERO)) {
                 continue;
             }
-            if let Err(error) = self.take().await {
+            if let Err(error) = self.take_snapshot().await {
                 self.report_failure(&error);
                 not_before = Instant::now() + RETRY_INTERVAL.min(self.interval);
             }
@@ -132,8 +132,8 @@ impl SnapshotSchedule {
     }
 
     /// Waits until this master is responsible for snapshots; false if the store has been closed.
-    async fn wait_for_turn(&mut self) -> bool {
-        self.destination.is_local() || self.leadership.wait_for(|l| l.leads).await.is_ok()
+    async fn wait_until_responsible(&mut self) -> bool {
+        self.destination.is_local() || self.leadership.wait_for(|l| l.is_leader).await.is_ok()
     }
 
     async fn names(&self) -> Result<Vec<String>> {
@@ -142,7 +142,7 @@ impl SnapshotSchedule {
     }
 
     /// The time until the next snapshot is due.
-    async fn due(&self) -> Result<Duration> {
+    async fn time_until_due(&self) -> Result<Duration> {
         let names = self.names().await?;
         let now = jiff::Timestamp::now();
         Ok(schedule::time_until_due(
@@ -154,13 +154,13 @@ impl SnapshotSchedule {
     }
 
     /// Takes and verifies a snapshot, and only then removes old ones.
-    async fn take(&self) -> Result<()> {
+    async fn take_snapshot(&self) -> Result<()> {
         let Some(stream) = self.source.start()? else {
             bail!("too many snapshots are being taken");
         };
         let header = stream.header.await.context("the store could not be read")?;
-        let name = name(&header);
-        let mut upload = self.destination.upload(&name).await?;
+        let name = snapshot_name(&header);
+        let mut upload = self.destination.begin_upload(&name).await?;
         let mut chunks = stream.chunks;
         while let Some(chunk) = chunks.next().await {
             let written = match chunk {
@@ -178,7 +178,7 @@ impl SnapshotSchedule {
             .await
             .with_context(|| format!("the snapshot {name} was written, but failed verification"))?;
         tracing::info!(
-            %name, destination = %self.destination, size = size(summary.file_bytes), keys = summary.records,
+            %name, destination = %self.destination, size = format_size(summary.file_bytes), keys = summary.records,
             "a snapshot was taken"
         );
         self.metrics.last_bytes.set(summary.file_bytes);

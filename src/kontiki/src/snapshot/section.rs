@@ -112,7 +112,7 @@ impl EncryptedSection {
                  time of the snapshot with --encryption-key",
                 self.encryption_key,
                 key_file.display(),
-                encryption::FILE
+                encryption::KEY_FILE_NAME
             );
         };
         let digits = self.content.as_bytes().chunks(2);
@@ -136,7 +136,7 @@ mod tests {
         }))
         .expect("settings");
         let dir = tempfile::tempdir().expect("a directory");
-        let file = dir.path().join(encryption::FILE);
+        let file = dir.path().join(encryption::KEY_FILE_NAME);
         let keys = ClusterKeys::create().expect("keys");
         let plain = ClusterSection::encode(&keys, &settings, None).expect("written");
         let key = EncryptionKey::generate().expect("a key");

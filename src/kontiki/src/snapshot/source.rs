@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use kontiki_api::{ApiError, Reason};
-use kontiki_apiserver::endpoints::EndpointResponse;
+use kontiki_apiserver::custom_endpoints::EndpointResponse;
 use kontiki_backup::{ChunkStream, PipeWriter, pipe};
 use kontiki_raft::RaftStore;
 use kontiki_raft::backup::{BackupError, BackupHeader, BackupOptions, BackupSummary};
@@ -24,7 +24,7 @@ const NICE: i32 = 10;
 /// Takes snapshots of a store.
 pub(crate) struct SnapshotSource {
     store: Arc<RaftStore>,
-    section: Box<dyn Fn() -> Result<Bytes> + Send + Sync>,
+    encode_cluster_section: Box<dyn Fn() -> Result<Bytes> + Send + Sync>,
     permits: Arc<Semaphore>,
 }
 
@@ -44,7 +44,7 @@ impl SnapshotSource {
     ) -> SnapshotSource {
         SnapshotSource {
             store,
-            section: Box::new(section),
+            encode_cluster_section: Box::new(section),
             permits: Arc::new(Semaphore::new(CONCURRENT_MAX)),
         }
     }
@@ -63,7 +63,7 @@ impl SnapshotSource {
             return Ok(None);
         };
         let store = self.store.clone();
-        let stream = spawn((self.section)()?, move |options, begin| {
+        let stream = spawn((self.encode_cluster_section)()?, move |options, begin| {
             let result = store.back_up(options, begin);
             drop(permit);
             result
@@ -90,7 +90,7 @@ impl SnapshotSource {
 }
 
 /// Called with the header of the snapshot; returns the writer for its data.
-pub(super) type Begin<'a> = Box<dyn FnOnce(&BackupHeader) -> &'a mut PipeWriter + 'a>;
+pub(super) type HeaderCallback<'a> = Box<dyn FnOnce(&BackupHeader) -> &'a mut PipeWriter + 'a>;
 
 /// Takes a snapshot on its own thread, at low priority.
 ///
@@ -98,7 +98,7 @@ pub(super) type Begin<'a> = Box<dyn FnOnce(&BackupHeader) -> &'a mut PipeWriter 
 /// The thread cannot be started.
 pub(super) fn spawn(
     section: Bytes,
-    back_up: impl FnOnce(&BackupOptions, Begin<'_>) -> Result<BackupSummary, BackupError>
+    back_up: impl FnOnce(&BackupOptions, HeaderCallback<'_>) -> Result<BackupSummary, BackupError>
     + Send
     + 'static,
 ) -> Result<SnapshotStream> {
@@ -114,7 +114,7 @@ pub(super) fn spawn(
             tracing::debug!(%error, "cannot lower the priority of the snapshot thread");
         }
         let out = &mut writer;
-        let begin: Begin<'_> = Box::new(move |header| {
+        let begin: HeaderCallback<'_> = Box::new(move |header| {
             // The API endpoint does not wait for the header.
             let _ = header_sender.send(header.clone());
             out

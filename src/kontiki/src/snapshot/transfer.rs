@@ -7,10 +7,10 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
-use kontiki_backup::{Upload, reader};
+use kontiki_backup::{Upload, blocking_reader};
 use kontiki_raft::backup::{BackupReader, BackupSummary};
 
-use super::size;
+use super::format_size;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -54,7 +54,7 @@ where
     S: Stream<Item = io::Result<Bytes>> + Send + Unpin,
     T: Send + 'static,
 {
-    let (input, feed) = reader(chunks);
+    let (input, feed) = blocking_reader(chunks);
     let reading = tokio::task::spawn_blocking(move || read(Box::new(input)));
     let ((), result) = tokio::join!(feed, reading);
     result?
@@ -95,6 +95,6 @@ impl Progress {
     }
 
     fn show(&self, end: &str) {
-        let _ = write!(io::stderr(), "{} {end}", size(self.bytes));
+        let _ = write!(io::stderr(), "{} {end}", format_size(self.bytes));
     }
 }

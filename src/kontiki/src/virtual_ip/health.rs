@@ -17,11 +17,11 @@ pub(super) async fn resign_if_unresponsive(api_server: &RestClient, store: &Raft
     let mut leadership = store.leadership();
     let mut missed = 0;
     loop {
-        if leadership.wait_for(|l| l.leads).await.is_err() {
+        if leadership.wait_for(|l| l.is_leader).await.is_err() {
             // The store has been closed, and the process is about to stop.
             return std::future::pending().await;
         }
-        if answers(api_server).await {
+        if responds(api_server).await {
             missed = 0;
         } else {
             missed += 1;
@@ -38,8 +38,8 @@ pub(super) async fn resign_if_unresponsive(api_server: &RestClient, store: &Raft
 }
 
 /// Whether there is any response, even an error.
-async fn answers(api_server: &RestClient) -> bool {
-    let request = api_server.raw(http::Method::GET, "/livez", "", Bytes::new());
+async fn responds(api_server: &RestClient) -> bool {
+    let request = api_server.request_raw(http::Method::GET, "/livez", "", Bytes::new());
     match tokio::time::timeout(ANSWER_TIMEOUT, request).await {
         Ok(Ok(_) | Err(CallError::Refused(_))) => true,
         Ok(Err(_)) | Err(_) => false,

@@ -44,11 +44,11 @@ pub(super) enum Step {
     /// Probe whether another host holds the address.
     Probe,
     /// Add and announce the address.
-    Take,
+    Acquire,
     /// Renew the lifetime of the address.
     Renew { announce: bool },
     /// Probe for a duplicate of the address that this master holds.
-    Check,
+    CheckDuplicate,
 }
 
 /// Returns the next step, given whether this master is the leader.
@@ -56,10 +56,10 @@ pub(super) fn next_step(leads: bool, claim: Claim) -> Step {
     match claim {
         Claim::Held { .. } if !leads => Step::Release,
         _ if !leads => Step::Wait,
-        Claim::Unanswered { probes } if probes >= UNANSWERED_PROBES => Step::Take,
+        Claim::Unanswered { probes } if probes >= UNANSWERED_PROBES => Step::Acquire,
         Claim::None | Claim::Unanswered { .. } | Claim::Answered { .. } => Step::Probe,
         Claim::Held { renewals } => match (renewals + 1) % RENEWALS_PER_ANNOUNCEMENT {
-            0 => Step::Check,
+            0 => Step::CheckDuplicate,
             n => Step::Renew {
                 announce: n == 1 || renewals < ANNOUNCED_RENEWALS,
             },
@@ -84,7 +84,7 @@ impl Claim {
     }
 
     /// The claim after another probe.
-    pub(super) fn probed(self, answer: Option<Mac>) -> Claim {
+    pub(super) fn after_probe(self, answer: Option<Mac>) -> Claim {
         match (answer, self) {
             (None, Claim::Unanswered { probes }) => Claim::Unanswered { probes: probes + 1 },
             (None, _) => Claim::Unanswered { probes: 1 },
@@ -97,7 +97,7 @@ impl Claim {
     }
 
     /// The claim after another renewal.
-    pub(super) fn renewed(self) -> Claim {
+    pub(super) fn after_renewal(self) -> Claim {
         match self {
             Claim::Held { renewals } => Claim::Held {
                 renewals: renewals.wrapping_add(1),
@@ -107,7 +107,7 @@ impl Claim {
     }
 
     /// Returns the MAC address of an unrelated machine that holds the address, only at the probe that confirms the conflict.
-    pub(super) fn conflict(self) -> Option<Mac> {
+    pub(super) fn confirmed_conflict(self) -> Option<Mac> {
         match self {
             Claim::Answered { owner, probes } if probes == HANDOVER_PROBES_MAX => Some(owner),
             _ => None,
@@ -137,12 +137,12 @@ mod tests {
             (false, held(7), Step::Release),
             (true, Claim::None, Step::Probe),
             (true, unanswered(1), Step::Probe),
-            (true, unanswered(2), Step::Take),
+            (true, unanswered(2), Step::Acquire),
             (true, answered(1), Step::Probe),
             (true, answered(1000), Step::Probe),
             (true, held(0), renew(true)),
             (true, held(5), renew(false)),
-            (true, held(59), Step::Check),
+            (true, held(59), Step::CheckDuplicate),
             (true, held(60), renew(true)),
             (true, held(61), renew(false)),
         ] {
@@ -156,17 +156,17 @@ mod tests {
         let mut waited = Duration::ZERO;
         let mut reported = Vec::new();
         for _ in 0..40 {
-            claim = claim.probed(Some(OWNER));
-            reported.extend(claim.conflict().map(|_| waited));
+            claim = claim.after_probe(Some(OWNER));
+            reported.extend(claim.confirmed_conflict().map(|_| waited));
             waited += delay(true, claim).expect("the leader probes again");
         }
         // A hung master would have lost the address by this time.
         assert_eq!(reported.len(), 1);
         assert!(reported[0] > Duration::from_secs(4), "{reported:?}");
         // An unanswered probe restarts the count.
-        let claim = claim.probed(None);
+        let claim = claim.after_probe(None);
         assert_eq!(claim, Claim::Unanswered { probes: 1 });
-        let again = claim.probed(Some(OWNER));
+        let again = claim.after_probe(Some(OWNER));
         assert_eq!(delay(true, again), Some(HANDOVER_INTERVAL));
         assert_eq!(delay(false, again), None);
     }

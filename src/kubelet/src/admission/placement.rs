@@ -3,7 +3,7 @@
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
-use kontiki_api::taints::{NO_EXECUTE, Taint, tolerated};
+use kontiki_api::taints::{NO_EXECUTE, Taint, is_tolerated};
 use kontiki_reconcile::View;
 use serde::Deserialize;
 
@@ -71,8 +71,9 @@ impl NodePlacement {
                 "node(s) didn't match Pod's node affinity/selector",
             );
         }
-        let repels = |t: &Taint| t.effect == NO_EXECUTE && !tolerated(&pod.spec.tolerations, t);
-        if !pod.is_static && self.spec.taints.iter().any(repels) {
+        let is_untolerated =
+            |t: &Taint| t.effect == NO_EXECUTE && !is_tolerated(&pod.spec.tolerations, t);
+        if !pod.is_static && self.spec.taints.iter().any(is_untolerated) {
             return failed(
                 "TaintToleration",
                 "node(s) had taints that the pod didn't tolerate",

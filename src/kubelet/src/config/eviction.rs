@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::threshold::{Signal, Threshold, UnparsedThresholds, default_hard};
+use super::threshold::{Signal, Threshold, UnparsedThresholds, default_hard_thresholds};
 
 /// The settings of the eviction manager.
 #[derive(Clone, Debug, PartialEq)]
@@ -19,7 +19,7 @@ impl Default for EvictionConfig {
     /// Returns upstream's defaults.
     fn default() -> Self {
         let hard = UnparsedThresholds {
-            hard: default_hard(),
+            hard: default_hard_thresholds(),
             ..UnparsedThresholds::default()
         };
         EvictionConfig {
@@ -35,6 +35,6 @@ impl EvictionConfig {
     pub fn hard_threshold(&self, signal: Signal, capacity: i64) -> i64 {
         let mut hard = self.thresholds.iter().filter(|t| t.is_hard());
         let found = hard.find(|t| t.signal == signal);
-        found.map_or(0, |t| t.value.of(capacity))
+        found.map_or(0, |t| t.value.amount_for_capacity(capacity))
     }
 }

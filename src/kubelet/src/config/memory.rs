@@ -26,7 +26,7 @@ pub struct MemoryConfig {
     /// Which containers may use swap space.
     pub swap_behavior: SwapBehavior,
     /// Whether the kubelet refuses to start on a machine with swap (`failSwapOn`).
-    pub fails_with_swap: bool,
+    pub fail_swap_on: bool,
     /// Whether the OOM killer kills a single process of a container instead of all. With cgroup v1 it always does.
-    pub kills_single_process: bool,
+    pub single_process_oom_kill: bool,
 }

@@ -125,7 +125,7 @@ impl ThresholdValue {
         clippy::cast_precision_loss,
         reason = "a share of a capacity is an estimate"
     )]
-    pub fn of(self, capacity: i64) -> i64 {
+    pub fn amount_for_capacity(self, capacity: i64) -> i64 {
         match self {
             ThresholdValue::Quantity(n) => n,
             ThresholdValue::Share(share) => (capacity as f64 * f64::from(share)) as i64,
@@ -166,7 +166,7 @@ fn error<T>(message: impl Into<String>) -> Result<T, ThresholdError> {
 pub type ThresholdTexts = BTreeMap<String, String>;
 
 /// Upstream's default hard thresholds.
-pub fn default_hard() -> ThresholdTexts {
+pub fn default_hard_thresholds() -> ThresholdTexts {
     [
         ("memory.available", "100Mi"),
         ("nodefs.available", "10%"),
@@ -199,21 +199,21 @@ impl UnparsedThresholds {
     pub fn parse(&self) -> Result<Vec<Threshold>, ThresholdError> {
         let mut min_reclaim = BTreeMap::new();
         for (name, text) in &self.min_reclaim {
-            let signal = signal(name)?;
-            min_reclaim.insert(signal, value(name, text, "minimum reclaim")?);
+            let signal = parse_signal(name)?;
+            min_reclaim.insert(signal, parse_value(name, text, "minimum reclaim")?);
         }
         for name in self.soft_grace_periods.keys() {
-            signal(name)?;
+            parse_signal(name)?;
         }
         let mut out = Vec::new();
         for (statements, is_hard) in [(&self.hard, true), (&self.soft, false)] {
             for (name, text) in statements {
-                let signal = signal(name)?;
+                let signal = parse_signal(name)?;
                 // These values disable a threshold.
                 if matches!(text.as_str(), "0%" | "100%") {
                     continue;
                 }
-                let value = value(name, text, "threshold")?;
+                let value = parse_value(name, text, "threshold")?;
                 if value == ThresholdValue::Quantity(0) {
                     return error(format!(
                         "eviction threshold {name} must be positive: {text}"
@@ -249,14 +249,14 @@ impl UnparsedThresholds {
     }
 }
 
-fn signal(name: &str) -> Result<Signal, ThresholdError> {
+fn parse_signal(name: &str) -> Result<Signal, ThresholdError> {
     match Signal::ALL.into_iter().find(|s| s.name() == name) {
         Some(s) => Ok(s),
         None => error(format!("unsupported eviction signal {name}")),
     }
 }
 
-fn value(signal: &str, text: &str, setting: &str) -> Result<ThresholdValue, ThresholdError> {
+fn parse_value(signal: &str, text: &str, setting: &str) -> Result<ThresholdValue, ThresholdError> {
     if let Some(percentage) = text.strip_suffix('%') {
         let Ok(percentage) = percentage.parse::<f32>() else {
             return error(format!(
@@ -288,17 +288,17 @@ fn value(signal: &str, text: &str, setting: &str) -> Result<ThresholdValue, Thre
 mod tests {
     use super::*;
 
-    fn statements(all: &[(&str, &str)]) -> ThresholdTexts {
-        let own = |(k, v): &(&str, &str)| ((*k).to_owned(), (*v).to_owned());
-        all.iter().map(own).collect()
+    fn threshold_texts(all: &[(&str, &str)]) -> ThresholdTexts {
+        let to_owned = |(k, v): &(&str, &str)| ((*k).to_owned(), (*v).to_owned());
+        all.iter().map(to_owned).collect()
     }
 
     #[test]
     fn soft_thresholds_need_a_grace_period() {
         let mut s = UnparsedThresholds {
-            hard: statements(&[("nodefs.available", "10%"), ("imagefs.available", "0%")]),
-            soft: statements(&[("memory.available", "1Gi")]),
-            min_reclaim: statements(&[("nodefs.available", "500Mi")]),
+            hard: threshold_texts(&[("nodefs.available", "10%"), ("imagefs.available", "0%")]),
+            soft: threshold_texts(&[("memory.available", "1Gi")]),
+            min_reclaim: threshold_texts(&[("nodefs.available", "500Mi")]),
             ..UnparsedThresholds::default()
         };
         let e = s.parse().expect_err("no grace period").to_string();
@@ -313,17 +313,21 @@ mod tests {
             2,
             "a share of 0 switches a threshold off: {all:?}"
         );
-        assert_eq!(all[0].value.of(1000), 100);
+        assert_eq!(all[0].value.amount_for_capacity(1000), 100);
         let reclaim = Some(ThresholdValue::Quantity(500 << 20));
         assert_eq!((all[0].is_hard(), all[0].min_reclaim), (true, reclaim));
-        let soft = (all[1].signal, all[1].grace_period, all[1].value.of(0));
+        let soft = (
+            all[1].signal,
+            all[1].grace_period,
+            all[1].value.amount_for_capacity(0),
+        );
         assert_eq!(soft, (Signal::MemoryAvailable, period, 1 << 30));
     }
 
     #[test]
     fn the_memory_of_all_pods_has_the_threshold_of_the_nodes_memory() {
         let defaults = UnparsedThresholds {
-            hard: default_hard(),
+            hard: default_hard_thresholds(),
             ..UnparsedThresholds::default()
         };
         let all = defaults.parse().expect("valid");
@@ -348,7 +352,7 @@ mod tests {
             ("memory.available", "x%", "is no percentage"),
         ] {
             let s = UnparsedThresholds {
-                hard: statements(&[(signal, value)]),
+                hard: threshold_texts(&[(signal, value)]),
                 ..UnparsedThresholds::default()
             };
             let e = s.parse().expect_err(value).to_string();

@@ -91,7 +91,7 @@ impl CpuTopology {
     }
 
     /// Selects `count` free CPUs, preferring a single NUMA node and whole cores. Returns `None` if too few are free.
-    pub(crate) fn take(&self, free: &CpuSet, mut count: usize) -> Option<CpuSet> {
+    pub(crate) fn select_cpus(&self, free: &CpuSet, mut count: usize) -> Option<CpuSet> {
         if free.len() < count {
             return None;
         }
@@ -109,7 +109,7 @@ impl CpuTopology {
                 Some(at) => nodes.remove(at),
                 None => nodes.pop()?,
             };
-            let part = self.take_cores(&node, count.min(node.len()));
+            let part = self.select_in_numa_node(&node, count.min(node.len()));
             count -= part.len();
             taken.extend(part);
         }
@@ -117,7 +117,7 @@ impl CpuTopology {
     }
 
     /// Selects CPUs within one NUMA node, which must have enough free CPUs.
-    fn take_cores(&self, free: &CpuSet, count: usize) -> CpuSet {
+    fn select_in_numa_node(&self, free: &CpuSet, count: usize) -> CpuSet {
         let mut by_core: BTreeMap<CpuPosition, CpuSet> = BTreeMap::new();
         for (cpu, position) in &self.0 {
             by_core.entry(*position).or_default().insert(*cpu);
@@ -162,7 +162,10 @@ mod tests {
     #[test]
     fn cpus_of_one_numa_node_and_whole_cores_come_first() {
         let t = topology();
-        let take = |free: &str, count| t.take(&parse_list(free), count).map(|s| format_cpuset(&s));
+        let take = |free: &str, count| {
+            t.select_cpus(&parse_list(free), count)
+                .map(|s| format_cpuset(&s))
+        };
         let taken = |text: &str| Some(text.to_owned());
         assert_eq!(take("0-7", 2), taken("0,4"));
         assert_eq!(take("0-7", 4), taken("0-1,4-5"));

@@ -4,7 +4,7 @@ use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use prost::Message;
 use tonic::Code;
 
-use super::{Runtime, RuntimeError, containerd, failed, v1};
+use super::{Runtime, RuntimeError, call_error, containerd, v1};
 
 /// A change of a sandbox or container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,20 +50,20 @@ impl Runtime {
         };
         match self.events.clone().subscribe(request).await {
             Ok(response) => {
-                let events = response.into_inner().map_err(move |s| failed(call, &s));
+                let events = response.into_inner().map_err(move |s| call_error(call, &s));
                 let read = events.try_filter_map(async |e| Ok(from_containerd_event(&e)));
                 return Ok(read.boxed());
             }
-            Err(s) if s.code() != Code::Unimplemented => return Err(failed(call, &s)),
+            Err(s) if s.code() != Code::Unimplemented => return Err(call_error(call, &s)),
             Err(_) => {}
         }
         let call = "GetContainerEvents";
         let request = v1::GetEventsRequest {};
         let response = self.runtime.clone().get_container_events(request).await;
-        let events = response.map_err(|s| failed(call, &s))?.into_inner();
+        let events = response.map_err(|s| call_error(call, &s))?.into_inner();
         Ok(events
             .map_ok(from_cri_event)
-            .map_err(move |s| failed(call, &s))
+            .map_err(move |s| call_error(call, &s))
             .boxed())
     }
 }

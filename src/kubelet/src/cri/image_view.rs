@@ -123,7 +123,7 @@ impl Runtime {
             verbose: true,
         };
         let info = self.image_status(request).await?.info;
-        let id = text(&parsed(&info, "info"), &["chainID"]).to_owned();
+        let id = text(&parse_verbose_info(&info, "info"), &["chainID"]).to_owned();
         if id.is_empty() {
             return Err(RuntimeError::Incomplete {
                 call: "ImageStatusRequest",
@@ -164,7 +164,7 @@ impl Runtime {
 }
 
 /// A JSON document in a verbose response.
-fn parsed(info: &HashMap<String, String>, part: &str) -> Value {
+fn parse_verbose_info(info: &HashMap<String, String>, part: &str) -> Value {
     let read = |t: &String| serde_json::from_str(t).ok();
     info.get(part).and_then(read).unwrap_or_default()
 }

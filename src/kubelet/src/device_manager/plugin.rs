@@ -68,7 +68,7 @@ impl DevicePlugin {
     ///
     /// # Errors
     /// The call fails or times out.
-    pub(crate) async fn preferred(
+    pub(crate) async fn preferred_allocation(
         mut self,
         available: &DeviceIds,
         must_include: &DeviceIds,

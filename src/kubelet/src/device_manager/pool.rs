@@ -21,7 +21,7 @@ pub(crate) struct DevicePool {
 pub(crate) struct DeviceChoice {
     count: usize,
     /// The devices that the container gets regardless of the plugin's preference.
-    pub(crate) fixed: DeviceIds,
+    pub(crate) must_include: DeviceIds,
     /// The candidates for the remaining devices, best first.
     candidates: Vec<String>,
 }
@@ -29,8 +29,8 @@ pub(crate) struct DeviceChoice {
 impl DeviceChoice {
     /// The devices from which the plugin can choose, including `must_include`; `None` if no choice is left.
     pub(crate) fn available(&self) -> Option<DeviceIds> {
-        let all = self.fixed.iter().chain(&self.candidates);
-        (self.fixed.len() < self.count).then(|| all.cloned().collect())
+        let all = self.must_include.iter().chain(&self.candidates);
+        (self.must_include.len() < self.count).then(|| all.cloned().collect())
     }
 }
 
@@ -47,20 +47,23 @@ impl DevicePool {
         }
     }
 
-    fn position(&self, id: &str) -> NumaMask {
-        self.devices.get(id).map(|d| d.nodes).unwrap_or_default()
+    fn numa_nodes(&self, id: &str) -> NumaMask {
+        self.devices
+            .get(id)
+            .map(|d| d.numa_nodes)
+            .unwrap_or_default()
     }
 
     /// Returns topology hints for the sets of NUMA nodes that have `count` devices; `None` if the plugin reports no NUMA nodes.
-    pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Option<Vec<Hint>> {
-        let nodes_of = |ids: &DeviceIds| ids.iter().map(|id| self.position(id)).collect();
+    pub(crate) fn hints(&self, all_numa_nodes: NumaMask, count: usize) -> Option<Vec<Hint>> {
+        let nodes_of = |ids: &DeviceIds| ids.iter().map(|id| self.numa_nodes(id)).collect();
         let units = ResourceNumaAffinity {
-            all: self.devices.values().map(|d| d.nodes).collect(),
+            all: self.devices.values().map(|d| d.numa_nodes).collect(),
             free: nodes_of(&self.free),
             reusable: nodes_of(&self.reusable),
         };
         let has_topology = units.all.iter().any(|nodes| !nodes.is_empty());
-        has_topology.then(|| units.hints(machine, count))
+        has_topology.then(|| units.hints(all_numa_nodes, count))
     }
 
     /// Narrows down the devices for a container: first the devices of init containers, then devices on the hint's NUMA nodes, then the
@@ -86,20 +89,20 @@ impl DevicePool {
                 "requested number of devices unavailable for {resource}. Requested: {needed}, Available: {available}"
             ));
         }
-        let wanted = hint.nodes.unwrap_or_default();
+        let hinted_nodes = hint.nodes.unwrap_or_default();
         let free = self.free.iter().cloned();
         let (aligned, mut others): (Vec<String>, Vec<String>) =
-            free.partition(|id| self.position(id).overlaps(wanted));
+            free.partition(|id| self.numa_nodes(id).overlaps(hinted_nodes));
         let candidates = if needed < aligned.len() {
             aligned
         } else {
             fixed.extend(aligned);
-            others.sort_by_key(|id| self.position(id).is_empty());
+            others.sort_by_key(|id| self.numa_nodes(id).is_empty());
             others
         };
         Ok(DeviceChoice {
             count,
-            fixed,
+            must_include: fixed,
             candidates,
         })
     }
@@ -112,7 +115,7 @@ impl DevicePool {
         preferred: &[String],
         is_init: bool,
     ) -> DeviceIds {
-        let (mut ids, mut candidates) = (choice.fixed, choice.candidates);
+        let (mut ids, mut candidates) = (choice.must_include, choice.candidates);
         let preferred: BTreeSet<&String> = preferred.iter().collect();
         candidates.sort_by_key(|id| !preferred.contains(id));
         let missing = choice.count - ids.len();
@@ -140,7 +143,7 @@ mod tests {
             let node = (id != 'a').then_some(u32::from(id >= 'd'));
             let device = Device {
                 is_healthy: id != 'g',
-                nodes: NumaMask::of(node),
+                numa_nodes: NumaMask::of(node),
             };
             (id.to_string(), device)
         };

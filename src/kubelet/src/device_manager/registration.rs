@@ -48,7 +48,7 @@ fn device(listed: api::Device) -> (String, Device) {
     let nodes = listed.topology.unwrap_or_default().nodes;
     let device = Device {
         is_healthy: listed.health == HEALTHY,
-        nodes: NumaMask::of(nodes.iter().filter_map(|n| u32::try_from(n.id).ok())),
+        numa_nodes: NumaMask::of(nodes.iter().filter_map(|n| u32::try_from(n.id).ok())),
     };
     (listed.id, device)
 }
@@ -88,7 +88,7 @@ impl DeviceManager {
         tracing::info!(resource = name, "a device plugin has registered");
         let (manager, name) = (self.clone(), name.to_owned());
         self.tasks.spawn_transient("device-plugin", async move {
-            let followed = Box::pin(manager.follow(&name, plugin, &registration));
+            let followed = Box::pin(manager.watch_devices(&name, plugin, &registration));
             if let Some(Err(status)) = registration.run_until_cancelled(followed).await {
                 let error = status.message();
                 tracing::warn!(resource = name, error, "a device plugin has stopped");
@@ -126,7 +126,7 @@ impl DeviceManager {
     }
 
     /// Stores each device list from the plugin's `ListAndWatch` stream until the stream ends.
-    async fn follow(
+    async fn watch_devices(
         &self,
         name: &str,
         plugin: DevicePlugin,

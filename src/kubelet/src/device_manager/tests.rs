@@ -8,7 +8,7 @@ use super::*;
 use crate::grpc_server::SOCKET;
 use crate::plugin_watcher::PluginInfo;
 use crate::testing::device_plugin::{FakePlugin, GPU};
-use crate::testing::plugin::until;
+use crate::testing::plugin::wait_until;
 
 fn serve(root_dir: &Path) -> Arc<DeviceManager> {
     let manager = DeviceManager::new(root_dir, BTreeSet::new(), &Tasks::default());
@@ -23,7 +23,7 @@ async fn wait_for_count(manager: &DeviceManager, capacity: usize, allocatable: u
         allocatable,
     };
     let is_reached = || manager.counts().get(GPU) == Some(&want);
-    until(&format!("{want:?}"), is_reached).await;
+    wait_until(&format!("{want:?}"), is_reached).await;
 }
 
 #[tokio::test]
@@ -52,12 +52,12 @@ async fn the_exit_of_a_replaced_plugin_does_not_affect_its_successor() {
     let old = FakePlugin::start(dir.path(), &[0]).await;
     wait_for_count(&manager, 1, 1).await;
     let new = FakePlugin::serve(dir.path(), &[0, 0]);
-    let (watcher, by) = (manager.plugin_handler(), Path::new("registry.sock"));
+    let (watcher, registration_socket) = (manager.plugin_handler(), Path::new("registry.sock"));
     let plugin = PluginInfo {
         name: GPU.to_owned(),
         endpoint: new.socket(),
         supported_versions: vec!["v1alpha".to_owned(), "v1beta1".to_owned()],
-        registration_socket: by.to_owned(),
+        registration_socket: registration_socket.to_owned(),
     };
     watcher.register(plugin).await.expect("registered");
     old.stop();
@@ -66,7 +66,10 @@ async fn the_exit_of_a_replaced_plugin_does_not_affect_its_successor() {
     wait_for_count(&manager, 2, 2).await;
     new.set_unhealthy("d0");
     wait_for_count(&manager, 2, 1).await;
-    watcher.unregister(by).await.expect("unregistered");
+    watcher
+        .unregister(registration_socket)
+        .await
+        .expect("unregistered");
     wait_for_count(&manager, 2, 0).await;
 }
 

@@ -29,7 +29,7 @@ const CHECKS_PER_DELAY: u32 = 3;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum DriverCheck {
     /// Lists the drivers that have ResourceSlices on this node, when the kubelet starts.
-    Node,
+    DiscoverDrivers,
     /// Checks whether the driver of this name is running.
     Driver(String),
 }
@@ -78,7 +78,7 @@ impl DraDrivers {
     /// Starts watching device health and deleting the ResourceSlices of absent drivers.
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
         self.tasks.get_or_init(|| tasks.clone());
-        self.queue.add(DriverCheck::Node);
+        self.queue.add(DriverCheck::DiscoverDrivers);
         run(tasks, &self.queue, 1, self.clone());
     }
 
@@ -110,38 +110,38 @@ impl DraDrivers {
     }
 
     async fn check(&self, name: &str) -> Result<Action, CallError> {
-        let again = Action::RequeueAfter(self.wiping_delay / CHECKS_PER_DELAY);
+        let requeue = Action::RequeueAfter(self.wiping_delay / CHECKS_PER_DELAY);
         if let Ok(driver) = self.get(name).await {
             let tasks = self.tasks.get().expect("checks run after the start");
             self.health.watch(name, driver.socket, tasks);
             self.absences.lock().remove(name);
-            return Ok(again);
+            return Ok(requeue);
         }
         let new = Absence::Since(Instant::now());
         let absence = *self.absences.lock().entry(name.to_owned()).or_insert(new);
         if let Absence::Since(since) = absence {
             if since.elapsed() < self.wiping_delay {
-                return Ok(again);
+                return Ok(requeue);
             }
-            self.wipe(name).await?;
+            self.delete_resource_slices(name).await?;
             self.absences.lock().insert(name.to_owned(), Absence::Wiped);
         }
         if self.instances(name).is_empty() {
             self.absences.lock().remove(name);
             return Ok(Action::AwaitChange);
         }
-        Ok(again)
+        Ok(requeue)
     }
 
-    async fn wipe(&self, driver: &str) -> Result<(), CallError> {
+    async fn delete_resource_slices(&self, driver: &str) -> Result<(), CallError> {
         let slices = self.slices().await?;
         for metadata in slices
             .iter()
             .filter(|s| s.spec.driver == driver)
             .map(|s| &s.metadata)
         {
-            let options =
-                DeleteOptions::for_uid(&metadata.uid).at_revision(&metadata.resource_version);
+            let options = DeleteOptions::for_uid(&metadata.uid)
+                .with_resource_version(&metadata.resource_version);
             let deleted = self
                 .client
                 .delete(known::resourceslices(), "", &metadata.name, &options);
@@ -167,7 +167,7 @@ impl Reconciler<DriverCheck> for DraDrivers {
     async fn reconcile(&self, subject: &DriverCheck) -> Result<Action, CallError> {
         match subject {
             DriverCheck::Driver(name) => self.check(name).await,
-            DriverCheck::Node => {
+            DriverCheck::DiscoverDrivers => {
                 for slice in self.slices().await? {
                     self.queue.add(DriverCheck::Driver(slice.spec.driver));
                 }

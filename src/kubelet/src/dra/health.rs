@@ -33,7 +33,7 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 struct Report {
     health: HealthStatus,
     message: String,
-    until: Instant,
+    expires_at: Instant,
 }
 
 /// The reports of a driver, by pool and device.
@@ -79,7 +79,7 @@ impl DeviceHealth {
         drivers.insert(driver.to_owned(), Reports::new());
         let (health, driver, token) = (self.clone(), driver.to_owned(), tasks.token().clone());
         tasks.spawn_transient("dra-health", async move {
-            let follow = Box::pin(health.follow(&driver, socket));
+            let follow = Box::pin(health.receive_reports(&driver, socket));
             if let Some(Err(error)) = token.run_until_cancelled(follow).await {
                 tracing::debug!(driver, %error, "a DRA driver does not report the health of its devices");
             }
@@ -90,7 +90,7 @@ impl DeviceHealth {
         });
     }
 
-    async fn follow(&self, driver: &str, socket: PathBuf) -> Result<(), Status> {
+    async fn receive_reports(&self, driver: &str, socket: PathBuf) -> Result<(), Status> {
         let mut client = DraResourceHealthClient::new(connect(&socket).await?);
         let stream = client.node_watch_resources(v1alpha1::NodeWatchResourcesRequest {});
         let mut stream = stream.await?.into_inner();
@@ -111,7 +111,7 @@ impl DeviceHealth {
     fn update(&self, driver: &str, devices: Vec<v1alpha1::DeviceHealth>) -> Instant {
         let (now, mut drivers) = (Instant::now(), self.drivers.lock());
         let reports = drivers.entry(driver.to_owned()).or_default();
-        let mut is_changed = reports.extract_if(|_, r| r.until <= now).count() > 0;
+        let mut is_changed = reports.extract_if(|_, r| r.expires_at <= now).count() > 0;
         for d in devices {
             let seconds = u64::try_from(d.health_check_timeout_seconds)
                 .ok()
@@ -120,7 +120,7 @@ impl DeviceHealth {
             let new = Report {
                 health: d.health(),
                 message: d.message[..d.message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned(),
-                until: now + timeout.min(TIMEOUT_MAX),
+                expires_at: now + timeout.min(TIMEOUT_MAX),
             };
             let id = d.device.unwrap_or_default();
             let key = (id.pool_name, id.device_name);
@@ -136,7 +136,7 @@ impl DeviceHealth {
         }
         reports
             .values()
-            .map(|r| r.until)
+            .map(|r| r.expires_at)
             .min()
             .unwrap_or(now + TIMEOUT_MAX)
     }

@@ -10,7 +10,7 @@ use self::fake_driver::{FakeDriver, NAME, UnhealthyDriver};
 use super::*;
 use crate::plugin_watcher::{self, v1::RegistrationStatus};
 use crate::testing::kubelet::TestKubelet;
-use crate::testing::plugin::until;
+use crate::testing::plugin::wait_until;
 
 mod fake_driver;
 
@@ -24,7 +24,7 @@ fn put_claim(api: &FakeApi, name: &str, device: &str, pods: &[&str]) {
     api.put(known::resourceclaims(), claim);
 }
 
-fn claiming(claim: &str) -> Value {
+fn spec_with_claim(claim: &str) -> Value {
     json!({"restartPolicy": "Never", "resourceClaims": [{"name": "gpu", "resourceClaimName": claim}]})
 }
 
@@ -35,13 +35,18 @@ async fn register(
     drivers: &Arc<DraDrivers>,
     tasks: &Tasks,
 ) -> RegistrationStatus {
-    driver.state.lock().registered = None;
+    driver.state.lock().registration_status = None;
     plugin_watcher::start(root, vec![drivers.clone()], tasks);
-    until("the driver has received its registration status", || {
-        driver.state.lock().registered.is_some()
+    wait_until("the driver has received its registration status", || {
+        driver.state.lock().registration_status.is_some()
     })
     .await;
-    driver.state.lock().registered.clone().expect("it is there")
+    driver
+        .state
+        .lock()
+        .registration_status
+        .clone()
+        .expect("it is there")
 }
 
 struct Fixture {
@@ -61,7 +66,7 @@ impl Fixture {
     }
 
     /// The manager of a kubelet that has just started.
-    async fn manager(&self) -> DraManager {
+    async fn start_manager(&self) -> DraManager {
         let mut config = crate::testing::config();
         config.root_dir = self.dir.path().to_owned();
         let manager = DraManager::open(&config, Client::new(self.api.api(), "kubelet"));
@@ -78,7 +83,7 @@ impl Fixture {
 
     fn pod(&self, uid: &str, claim: &str) -> Pod {
         std::fs::create_dir_all(self.dir.path().join("pods").join(uid)).expect("created");
-        let mut spec = claiming(claim);
+        let mut spec = spec_with_claim(claim);
         spec["containers"] = json!([{"name": "c", "resources": {"claims": [{"name": "gpu"}]}}]);
         let pod =
             json!({"metadata": {"namespace": "default", "name": uid, "uid": uid}, "spec": spec});
@@ -95,7 +100,7 @@ async fn a_shared_claim_is_unprepared_after_its_last_pod_also_by_the_next_kubele
         fixture.pod("b", "shared"),
         fixture.pod("c", "shared"),
     );
-    let manager = fixture.manager().await;
+    let manager = fixture.start_manager().await;
     assert_eq!(
         tokio::join!(manager.prepare(&a), manager.prepare(&b)),
         (Ok(()), Ok(()))
@@ -110,7 +115,7 @@ async fn a_shared_claim_is_unprepared_after_its_last_pod_also_by_the_next_kubele
     );
     assert_eq!(fixture.driver.take_calls(), ["prepare shared"]);
 
-    let manager = fixture.manager().await;
+    let manager = fixture.start_manager().await;
     let devices = ["0", "1"].map(|id| format!("{NAME}/gpu=shared-{id}"));
     assert_eq!(
         manager.cdi_devices(&b, &b.spec.containers[0]),
@@ -122,7 +127,7 @@ async fn a_shared_claim_is_unprepared_after_its_last_pod_also_by_the_next_kubele
     assert_eq!(fixture.driver.take_calls(), ["prepare shared"]);
     manager.unprepare("b").await.expect("unprepared");
     assert_eq!(fixture.driver.take_calls(), ["unprepare shared"]);
-    assert!(!fixture.manager().await.pod_has_claims("b"));
+    assert!(!fixture.start_manager().await.pod_has_claims("b"));
 }
 
 #[tokio::test]
@@ -134,10 +139,10 @@ async fn a_device_is_unprepared_after_a_failure_and_before_another_claim_gets_it
     fixture.driver.state.lock().error = "on fire".into();
     let failure = "NodePrepareResources failed for ResourceClaim old: on fire";
     assert_eq!(
-        fixture.manager().await.prepare(&a).await,
+        fixture.start_manager().await.prepare(&a).await,
         Err(failure.into())
     );
-    let manager = fixture.manager().await;
+    let manager = fixture.start_manager().await;
     assert!(manager.cdi_devices(&a, &a.spec.containers[0]).is_err());
     assert!(manager.unprepare("a").await.is_err());
     fixture.driver.state.lock().error.clear();
@@ -220,7 +225,7 @@ async fn a_pod_starts_with_its_devices_and_ends_when_they_are_unprepared() {
     let kubelet = TestKubelet::start();
     let inner = &kubelet.workers.0;
     let container = json!({"resources": {"claims": [{"name": "gpu", "request": "b"}]}});
-    let uid = kubelet.put_pod("p", claiming("claim"), &container);
+    let uid = kubelet.put_pod("p", spec_with_claim("claim"), &container);
     put_claim(&kubelet.api, "claim", "x", &[&uid]);
     let missing = format!("DRA driver {NAME} is not registered");
     let is_reported = |e: &Value| {
@@ -241,14 +246,16 @@ async fn a_pod_starts_with_its_devices_and_ends_when_they_are_unprepared() {
     )
     .await;
     kubelet
-        .wait("p", "running", |s| s["phase"] == "Running")
+        .wait_for_status("p", "running", |s| s["phase"] == "Running")
         .await;
-    let devices = kubelet.runtime.configs().remove(0).cdi_devices;
+    let devices = kubelet.runtime.container_configs().remove(0).cdi_devices;
     let names: Vec<String> = devices.into_iter().map(|d| d.name).collect();
     assert_eq!(names, [format!("{NAME}/gpu=claim-1")]);
     let health = json!([{"name": "claim:gpu/b", "resources": [{"resourceID": names[0], "health": "Unknown"}]}]);
     let has_health = |s: &Value| s["containerStatuses"][0]["allocatedResourcesStatus"] == health;
-    kubelet.wait("p", "show its device", has_health).await;
+    kubelet
+        .wait_for_status("p", "show its device", has_health)
+        .await;
 
     driver.state.lock().error = "busy".into();
     let options = kontiki_reconcile::DeleteOptions::default();
@@ -266,9 +273,9 @@ async fn a_pod_starts_with_its_devices_and_ends_when_they_are_unprepared() {
             .filter(|c| *c == "unprepare claim")
             .count()
     };
-    until("the kubelet has tried twice", || attempts() >= 2).await;
+    wait_until("the kubelet has tried twice", || attempts() >= 2).await;
     let has_exited = |s: &Value| s["containerStatuses"][0]["state"]["terminated"].is_object();
-    kubelet.wait("p", "exited", has_exited).await;
+    kubelet.wait_for_status("p", "exited", has_exited).await;
     assert_eq!(
         kubelet.api.objects(known::pods())[0]["status"]["phase"],
         "Running"

@@ -49,7 +49,9 @@ async fn a_full_disk_evicts_the_pod_that_fills_it() {
     kubelet.put_pod("small", volumes("few"), &json!({}));
     let large = kubelet.put_pod("large", volumes("many"), &json!({}));
     for name in ["small", "large"] {
-        kubelet.wait(name, "ran", |s| s["phase"] == "Running").await;
+        kubelet
+            .wait_for_status(name, "ran", |s| s["phase"] == "Running")
+            .await;
     }
     let (mut manager, host) = manager(&kubelet);
     assert!(manager.synchronize().await.is_empty());
@@ -66,7 +68,7 @@ async fn a_full_disk_evicts_the_pod_that_fills_it() {
     let evicted = manager.synchronize().await;
     assert_eq!(evicted, std::slice::from_ref(&large));
     kubelet
-        .wait("large", "was evicted", |s| {
+        .wait_for_status("large", "was evicted", |s| {
             let message = s["message"].as_str().unwrap_or_default();
             s["phase"] == "Failed"
                 && s["reason"] == "Evicted"
@@ -79,7 +81,7 @@ async fn a_full_disk_evicts_the_pod_that_fills_it() {
     manager.wait_for_clean_up(&evicted).await;
     assert!(manager.workers.is_cleaned_up(&large));
     assert_eq!(
-        kubelet.runtime.configs().len(),
+        kubelet.runtime.container_configs().len(),
         1,
         "its writable layer is removed"
     );
@@ -94,7 +96,7 @@ async fn a_full_disk_evicts_the_pod_that_fills_it() {
     assert!(manager.synchronize().await.is_empty());
     kubelet.put_pod("late", json!({}), &json!({}));
     kubelet
-        .wait("late", "was rejected", |s| {
+        .wait_for_status("late", "was rejected", |s| {
             s["message"] == "Pod was rejected: The node had condition: [DiskPressure]. "
         })
         .await;
@@ -105,7 +107,9 @@ async fn a_pod_is_evicted_when_its_volume_exceeds_its_limit() {
     let kubelet = TestKubelet::start();
     let volume = json!({"name": "v", "emptyDir": {"sizeLimit": "1Gi"}});
     let uid = kubelet.put_pod("p", json!({"volumes": [volume]}), &json!({}));
-    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    kubelet
+        .wait_for_status("p", "ran", |s| s["phase"] == "Running")
+        .await;
     let (mut manager, host) = manager(&kubelet);
     let usage = kontiki_host::DiskUsage {
         bytes: GIB + 1,
@@ -114,7 +118,7 @@ async fn a_pod_is_evicted_when_its_volume_exceeds_its_limit() {
     host.0.lock().directories.insert("v".into(), usage);
     assert_eq!(manager.synchronize().await, [uid]);
     kubelet
-        .wait("p", "was evicted", |s| {
+        .wait_for_status("p", "was evicted", |s| {
             s["message"] == "Usage of EmptyDir volume \"v\" exceeds the limit \"1Gi\". "
         })
         .await;
@@ -125,7 +129,9 @@ async fn a_deleted_pod_is_evicted_during_its_grace_period() {
     let kubelet = TestKubelet::start();
     let hook = json!({"lifecycle": {"preStop": {"sleep": {"seconds": 3600}}}});
     let uid = kubelet.put_pod("p", json!({"terminationGracePeriodSeconds": 3600}), &hook);
-    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    kubelet
+        .wait_for_status("p", "ran", |s| s["phase"] == "Running")
+        .await;
     kubelet.update_pod("p", |pod| {
         pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     });
@@ -149,7 +155,9 @@ async fn the_hosts_file_and_the_termination_message_count_as_local_storage() {
     let resources =
         json!({"requests": {"ephemeral-storage": "0"}, "limits": {"ephemeral-storage": "96Ki"}});
     let uid = kubelet.put_pod("p", json!({}), &json!({"resources": resources}));
-    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    kubelet
+        .wait_for_status("p", "ran", |s| s["phase"] == "Running")
+        .await;
     let hosts = kubelet.workers.0.volumes.pod_dir(&uid).join("etc-hosts");
     std::fs::write(hosts, vec![b'x'; 64 << 10]).expect("written");
     let (mut manager, host) = manager(&kubelet);

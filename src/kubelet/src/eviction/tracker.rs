@@ -40,7 +40,7 @@ pub struct ThresholdTracker {
 }
 
 /// Returns the thresholds that the observations meet. With `must_reclaim`, a threshold is met until its minimum reclaim is reached.
-pub fn met(
+pub fn thresholds_met(
     thresholds: &[Threshold],
     observations: &Observations,
     must_reclaim: bool,
@@ -50,8 +50,11 @@ pub fn met(
             return false;
         };
         let extra = t.min_reclaim.filter(|_| must_reclaim);
-        let extra = extra.map_or(0, |e| e.of(o.capacity));
-        t.value.of(o.capacity).saturating_add(extra) > o.available
+        let extra = extra.map_or(0, |e| e.amount_for_capacity(o.capacity));
+        t.value
+            .amount_for_capacity(o.capacity)
+            .saturating_add(extra)
+            > o.available
     };
     thresholds.iter().filter(is_met).copied().collect()
 }
@@ -65,16 +68,16 @@ impl ThresholdTracker {
         observations: &Observations,
         now: Instant,
     ) -> Assessment {
-        let mut current = met(thresholds, observations, false);
+        let mut current = thresholds_met(thresholds, observations, false);
         // A threshold that is being enforced stays met until its minimum reclaim is reached.
-        for t in met(&self.thresholds_to_enforce, observations, true) {
+        for t in thresholds_met(&self.thresholds_to_enforce, observations, true) {
             if !current.contains(&t) {
                 current.push(t);
             }
         }
         let since = |t: &Threshold| {
-            let known = self.met_since.iter().find(|(known, _)| known == t);
-            known.map_or(now, |(_, since)| *since)
+            let entry = self.met_since.iter().find(|(entry, _)| entry == t);
+            entry.map_or(now, |(_, since)| *since)
         };
         self.met_since = current.iter().map(|t| (*t, since(t))).collect();
         let caused = current.iter().map(|t| (t.signal.pressure(), now));
@@ -126,18 +129,30 @@ mod tests {
         let all = [threshold(Signal::MemoryAvailable, 100, 0)];
         let mut tracker = ThresholdTracker::default();
         let start = Instant::now();
-        let mut at = |seconds, available| {
+        let mut pressure_and_enforced_counts_at = |seconds, available| {
             let now = start + Duration::from_secs(seconds);
             let a = tracker.observe(&all, PERIOD, &memory(available), now);
             (a.pressure.len(), a.thresholds_to_enforce.len())
         };
-        assert_eq!(at(0, 100), (0, 0), "as much as the threshold is enough");
-        assert_eq!(at(10, 99), (1, 1));
-        assert_eq!(at(20, 199), (1, 1), "a tenth more has to be reclaimed");
-        assert_eq!(at(30, 200), (1, 0));
-        assert_eq!(at(40, 150), (1, 0), "the threshold itself is not met again");
-        assert_eq!(at(319, 200), (1, 0));
-        assert_eq!(at(320, 200), (0, 0));
+        assert_eq!(
+            pressure_and_enforced_counts_at(0, 100),
+            (0, 0),
+            "as much as the threshold is enough"
+        );
+        assert_eq!(pressure_and_enforced_counts_at(10, 99), (1, 1));
+        assert_eq!(
+            pressure_and_enforced_counts_at(20, 199),
+            (1, 1),
+            "a tenth more has to be reclaimed"
+        );
+        assert_eq!(pressure_and_enforced_counts_at(30, 200), (1, 0));
+        assert_eq!(
+            pressure_and_enforced_counts_at(40, 150),
+            (1, 0),
+            "the threshold itself is not met again"
+        );
+        assert_eq!(pressure_and_enforced_counts_at(319, 200), (1, 0));
+        assert_eq!(pressure_and_enforced_counts_at(320, 200), (0, 0));
     }
 
     #[test]
@@ -145,15 +160,19 @@ mod tests {
         let all = [threshold(Signal::MemoryAvailable, 100, 60)];
         let mut tracker = ThresholdTracker::default();
         let start = Instant::now();
-        let mut at = |seconds, available| {
+        let mut pressure_and_enforced_counts_at = |seconds, available| {
             let now = start + Duration::from_secs(seconds);
             let a = tracker.observe(&all, PERIOD, &memory(available), now);
             (a.pressure.len(), a.thresholds_to_enforce.len())
         };
-        assert_eq!(at(0, 50), (1, 0), "the condition is reported at once");
-        assert_eq!(at(50, 100), (1, 0));
-        assert_eq!(at(61, 50), (1, 0));
-        assert_eq!(at(121, 50), (1, 1));
+        assert_eq!(
+            pressure_and_enforced_counts_at(0, 50),
+            (1, 0),
+            "the condition is reported at once"
+        );
+        assert_eq!(pressure_and_enforced_counts_at(50, 100), (1, 0));
+        assert_eq!(pressure_and_enforced_counts_at(61, 50), (1, 0));
+        assert_eq!(pressure_and_enforced_counts_at(121, 50), (1, 1));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use kontiki_api::Quantity;
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_host::DiskUsage;
 use kontiki_host::cgroups::Cgroups;
 
@@ -17,7 +17,7 @@ use crate::cri::{Runtime, v1 as cri};
 use crate::host_stats::HostStats;
 use crate::logs::pod_log_dir;
 use crate::pod::resources::{EPHEMERAL_STORAGE, pod_cgroup};
-use crate::pod_workers::forced::ActivePod;
+use crate::pod_workers::forced_termination::ActivePod;
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::empty_dir::EmptyDirPlugin;
 use crate::{hosts_file, termination_message};
@@ -41,7 +41,7 @@ impl WritableLayerUsage {
         let stats = match runtime.list_container_stats(request).await {
             Ok(response) => response.stats,
             Err(e) => {
-                let error = chain(&e);
+                let error = error_chain(&e);
                 tracing::warn!(error, "cannot read the sizes of writable layers");
                 Vec::new()
             }
@@ -66,7 +66,9 @@ impl WritableLayerUsage {
             match runtime.layer_usage(&c.id).await {
                 Ok(usage) => layers.0.extend([(c.id.clone(), usage)]),
                 Err(e) if e.is_timeout() => break,
-                Err(e) => tracing::debug!(error = chain(&e), "cannot measure a writable layer"),
+                Err(e) => {
+                    tracing::debug!(error = error_chain(&e), "cannot measure a writable layer")
+                }
             }
         }
         layers
@@ -91,10 +93,10 @@ fn signed(n: u64) -> i64 {
 
 impl PodUsageReader {
     /// Returns a pod's usage of the resource of a signal.
-    pub(super) fn pod(&self, active_pod: &ActivePod, signal: Signal) -> Option<i64> {
+    pub(super) fn pod_usage(&self, active_pod: &ActivePod, signal: Signal) -> Option<i64> {
         let group = pod_cgroup(&self.cgroup_root, &active_pod.pod);
         let pod_disk_usage = || {
-            let usage = self.storage(active_pod);
+            let usage = self.storage_usage(active_pod);
             let layers = usage.layers.values().copied().sum();
             let is_image_fs =
                 matches!(signal, Signal::ImageFsAvailable | Signal::ImageFsInodesFree);
@@ -118,7 +120,7 @@ impl PodUsageReader {
     }
 
     /// Returns a pod's usage of the node's disks.
-    pub(super) fn storage(&self, active_pod: &ActivePod) -> StorageUsage {
+    pub(super) fn storage_usage(&self, active_pod: &ActivePod) -> StorageUsage {
         let metadata = &active_pod.pod.metadata;
         let pod_dir = self.root_dir.join("pods").join(&metadata.uid);
         let hosts = std::fs::metadata(pod_dir.join(hosts_file::FILE_NAME)).map(|found| DiskUsage {
@@ -158,7 +160,7 @@ impl PodUsageReader {
     }
 
     /// Returns the memory or storage usage of each container of a pod, for the eviction message.
-    pub(super) fn containers(
+    pub(super) fn container_usages(
         &self,
         active_pod: &ActivePod,
         resource: StarvedResource,
@@ -169,7 +171,8 @@ impl PodUsageReader {
             StarvedResource::Storage => EPHEMERAL_STORAGE,
             StarvedResource::Inodes | StarvedResource::Pids => return Vec::new(),
         };
-        let storage = (resource == StarvedResource::Storage).then(|| self.storage(active_pod));
+        let storage =
+            (resource == StarvedResource::Storage).then(|| self.storage_usage(active_pod));
         let usage = |container: &str| match &storage {
             Some(s) => {
                 let parts = [&s.logs, &s.layers].into_iter();
@@ -177,7 +180,7 @@ impl PodUsageReader {
                 Some(signed(sum.bytes))
             }
             None => {
-                let id = &active_pod.observed.latest(container)?.id;
+                let id = &active_pod.observed.latest_container(container)?.id;
                 let usage = self.cgroups.usage(&format!("{group}/{id}"))?;
                 Some(signed(usage.working_set_bytes()))
             }

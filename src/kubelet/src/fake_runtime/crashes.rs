@@ -19,7 +19,7 @@ impl FakeRuntime {
         let state = self.state.lock();
         let all = state.containers.values();
         let live = all.filter(|c| {
-            c.status.state() == v1::ContainerState::ContainerRunning && c.exit.is_none()
+            c.status.state() == v1::ContainerState::ContainerRunning && c.pending_exit.is_none()
         });
         let live = live.map(|c| LiveContainer {
             id: c.status.id.clone(),
@@ -40,7 +40,7 @@ impl FakeRuntime {
     pub(crate) fn crash_container(&self, id: &str) {
         self.send_exit(id);
         if let Some(c) = self.state.lock().containers.get_mut(id) {
-            c.exit.get_or_insert((1, 0));
+            c.pending_exit.get_or_insert((1, 0));
         }
     }
 
@@ -53,8 +53,8 @@ impl FakeRuntime {
     }
 
     /// Counts one relist. The fake lists a container as exited only some relists after its exit event, as a real runtime does with a delay.
-    pub(crate) fn tick(&self) {
-        self.state.lock().age_exits();
+    pub(crate) fn count_relist(&self) {
+        self.state.lock().advance_pending_exits();
     }
 
     /// Ends all processes, as a power cut does.

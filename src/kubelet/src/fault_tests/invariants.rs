@@ -15,9 +15,9 @@ use super::node::FaultyNode;
 use super::pods::MOUNT_POINTS_DIR;
 use crate::cri::v1::PodSandboxState;
 use crate::labels::POD_NAME_LABEL;
-use crate::testing::csi_driver::NAME;
+use crate::testing::csi_driver::DRIVER_NAME;
 
-fn is_empty<T: Debug>(what: &str, items: impl IntoIterator<Item = T>) -> Result<(), String> {
+fn expect_none<T: Debug>(what: &str, items: impl IntoIterator<Item = T>) -> Result<(), String> {
     let items: Vec<T> = items.into_iter().collect();
     if items.is_empty() {
         return Ok(());
@@ -31,12 +31,12 @@ pub(super) fn check_safety_invariants(node: &FaultyNode) -> Result<(), String> {
     let before = node.runtime.live_containers();
     let mounts = node
         .mounts
-        .mount_points_under(Path::new("/"))
+        .mount_points_at_or_below(Path::new("/"))
         .expect("it is a fake");
     let after = node.runtime.live_containers();
     let mut names = BTreeSet::new();
-    let doubled = after.iter().filter(|c| !names.insert((&c.pod, &c.name)));
-    is_empty("containers that run twice", doubled)?;
+    let duplicates = after.iter().filter(|c| !names.insert((&c.pod, &c.name)));
+    expect_none("containers that run twice", duplicates)?;
     let volumes = after
         .iter()
         .filter(|c| before.contains(c))
@@ -45,15 +45,15 @@ pub(super) fn check_safety_invariants(node: &FaultyNode) -> Result<(), String> {
         m.container_path.starts_with(MOUNT_POINTS_DIR)
             && !mounts.contains(&PathBuf::from(&m.host_path))
     });
-    is_empty(
+    expect_none(
         "volumes of running containers that are not mounted",
         missing,
     )?;
     // The kernel refuses to remove a mount point. The fake cannot prevent that, so it is checked here.
     let is_mounted = |path: &Path| node.mounts.is_mounted(path).expect("it is a fake");
     let removed = mounts.iter().filter(|m| !m.exists() && is_mounted(m));
-    is_empty("mount points that were removed", removed)?;
-    is_empty("calls that CSI forbids", node.driver.violations())
+    expect_none("mount points that were removed", removed)?;
+    expect_none("calls that CSI forbids", node.driver.violations())
 }
 
 /// Each pod runs or has completed, its status names its containers, and nothing else runs.
@@ -71,14 +71,14 @@ pub(super) fn pods_match_their_specs(node: &FaultyNode) -> Result<(), String> {
     }
     let running = pods
         .iter()
-        .flat_map(statuses)
+        .flat_map(container_statuses)
         .filter(|s| s["state"]["running"].is_object());
     let reported: BTreeSet<String> = running
         .map(|s| text(s, &["containerID"]).to_owned())
         .collect();
     let live = node.runtime.live_containers().into_iter();
     let live: BTreeSet<String> = live.map(|c| format!("containerd://{}", c.id)).collect();
-    is_empty(
+    expect_none(
         "containers that only the API or only the runtime has",
         reported.symmetric_difference(&live),
     )?;
@@ -101,7 +101,7 @@ pub(super) fn pods_match_their_specs(node: &FaultyNode) -> Result<(), String> {
     Ok(())
 }
 
-fn statuses(pod: &Value) -> impl Iterator<Item = &Value> {
+fn container_statuses(pod: &Value) -> impl Iterator<Item = &Value> {
     let init = list(pod, &["status", "initContainerStatuses"]);
     init.iter()
         .chain(list(pod, &["status", "containerStatuses"]))
@@ -113,42 +113,42 @@ fn has_converged(pod: &Value) -> bool {
         return false;
     }
     if pod["spec"]["restartPolicy"] == "Never" {
-        let once = &status["containerStatuses"][0];
+        let container_status = &status["containerStatuses"][0];
         return status["phase"] == "Succeeded"
-            && once["state"]["terminated"]["exitCode"] == 0
-            && once["restartCount"] == 0;
+            && container_status["state"]["terminated"]["exitCode"] == 0
+            && container_status["restartCount"] == 0;
     }
-    status["phase"] == "Running" && statuses(pod).all(|s| s["ready"] == true)
+    status["phase"] == "Running" && container_statuses(pod).all(|s| s["ready"] == true)
 }
 
 /// After the deletion of all pods, the node has no leftovers of them.
 pub(super) fn nothing_is_left(node: &FaultyNode) -> Result<(), String> {
-    is_empty("pods", node.api.objects(known::pods()))?;
-    is_empty("sandboxes", node.runtime.sandboxes())?;
-    is_empty("containers", node.runtime.configs())?;
-    is_empty(
+    expect_none("pods", node.api.objects(known::pods()))?;
+    expect_none("sandboxes", node.runtime.sandboxes())?;
+    expect_none("containers", node.runtime.container_configs())?;
+    expect_none(
         "the number of views of images",
-        Some(node.runtime.views()).filter(|views| *views > 0),
+        Some(node.runtime.image_view_count()).filter(|views| *views > 0),
     )?;
-    is_empty("published volumes", node.driver.targets())?;
-    is_empty(
+    expect_none("published volumes", node.driver.published_targets())?;
+    expect_none(
         "mounts",
         node.mounts
-            .mount_points_under(Path::new("/"))
+            .mount_points_at_or_below(Path::new("/"))
             .expect("it is a fake"),
     )?;
     let root = &node.config.root_dir;
-    let staging = root.join("plugins/kubernetes.io/csi").join(NAME);
+    let staging = root.join("plugins/kubernetes.io/csi").join(DRIVER_NAME);
     for dir in [&root.join("pods"), &node.config.pod_logs_dir, &staging] {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-        is_empty("directories", entries.map(|e| e.path()))?;
+        expect_none("directories", entries.map(|e| e.path()))?;
     }
-    is_empty(
+    expect_none(
         "control groups",
         node.cgroups.children("/kubepods/besteffort"),
     )?;
     let nodes = node.api.objects(known::nodes());
-    is_empty(
+    expect_none(
         "volumes in use",
         nodes
             .iter()

@@ -57,14 +57,14 @@ impl FaultyNode {
         config.root_dir = dir.path().join("kubelet");
         config.pod_logs_dir = dir.path().join("logs");
         let (api, faults) = (FakeApi::default(), SeededFaults::new(seed));
-        pods::create_sources(&api);
+        pods::create_volume_sources(&api);
         let api_faults = faults.clone();
         api.fail_when(move |_| {
             api_faults
                 .should_inject_fault()
                 .then(|| CallError::Unavailable {
                     reason: "injected error".into(),
-                    maybe_done: false,
+                    maybe_executed: false,
                 })
         });
         let (executor, mounts) = (executor(), Arc::new(FakeMounts::default()));
@@ -123,7 +123,7 @@ impl FaultyNode {
         self.runtime.cut_power();
         for mount in self
             .mounts
-            .mount_points_under(Path::new("/"))
+            .mount_points_at_or_below(Path::new("/"))
             .expect("it is a fake")
         {
             self.mounts.unmount(&mount).expect("it is a fake");
@@ -146,7 +146,7 @@ impl FaultyNode {
     }
 
     pub(super) fn pause(&self, duration: Duration) {
-        self.runtime.tick();
+        self.runtime.count_relist();
         self.executor
             .block_on(async { tokio::time::sleep(duration).await });
     }

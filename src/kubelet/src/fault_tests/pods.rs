@@ -6,7 +6,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
-use crate::testing::csi_driver::NAME;
+use crate::testing::csi_driver::DRIVER_NAME;
 
 pub(super) const NAMESPACE: &str = "default";
 /// The volumes below this path in containers are mount points on the node.
@@ -15,13 +15,13 @@ pub(super) const MOUNT_POINTS_DIR: &str = "/mounted/";
 const CLAIMS: [&str; 3] = ["first", "second", "third"];
 
 /// Creates the objects that the volumes of pods refer to.
-pub(super) fn create_sources(api: &FakeApi) {
+pub(super) fn create_volume_sources(api: &FakeApi) {
     let drivers = catalogue::by_name("storage.k8s.io", "v1", "csidrivers");
     let spec =
         json!({"attachRequired": false, "volumeLifecycleModes": ["Persistent", "Ephemeral"]});
     api.put(
         drivers.expect("the resource is in the catalogue"),
-        json!({"metadata": {"name": NAME}, "spec": spec}),
+        json!({"metadata": {"name": DRIVER_NAME}, "spec": spec}),
     );
     let metadata = |name: &str| json!({"namespace": NAMESPACE, "name": name});
     api.put(
@@ -32,7 +32,7 @@ pub(super) fn create_sources(api: &FakeApi) {
         let claim = json!({"metadata": metadata(name), "spec": {"volumeName": name}, "status": {"phase": "Bound"}});
         let claim = api.put(known::persistentvolumeclaims(), claim);
         let spec = json!({
-            "accessModes": ["ReadWriteOnce"], "csi": {"driver": NAME, "volumeHandle": name}, "claimRef": {"uid": claim["metadata"]["uid"]},
+            "accessModes": ["ReadWriteOnce"], "csi": {"driver": DRIVER_NAME, "volumeHandle": name}, "claimRef": {"uid": claim["metadata"]["uid"]},
         });
         api.put(
             known::persistentvolumes(),
@@ -43,7 +43,7 @@ pub(super) fn create_sources(api: &FakeApi) {
 
 /// A random pod with some volumes, perhaps with an init container and a sidecar. It has two long-running containers, or one container that
 /// runs once.
-pub(super) fn draw(name: &str, random: &mut StdRng) -> Value {
+pub(super) fn random_pod(name: &str, random: &mut StdRng) -> Value {
     let claim = CLAIMS[random.random_range(0..CLAIMS.len())];
     let mounted =
         |name: &str| json!({"name": name, "mountPath": format!("{MOUNT_POINTS_DIR}{name}")});
@@ -53,7 +53,7 @@ pub(super) fn draw(name: &str, random: &mut StdRng) -> Value {
             mounted("claim"),
         ),
         (
-            json!({"name": "inline", "csi": {"driver": NAME}}),
+            json!({"name": "inline", "csi": {"driver": DRIVER_NAME}}),
             mounted("inline"),
         ),
         (

@@ -72,7 +72,7 @@ impl ParserState {
         }
     }
 
-    fn after_first(byte: u8) -> ParserState {
+    fn after_first_byte(byte: u8) -> ParserState {
         // The bits of the index, and whether a value follows it.
         // The ranges are an indexed field, a literal that is indexed, a table size update, and other literals (RFC 7541, 6).
         let (bits, has_value) = match byte {
@@ -95,7 +95,7 @@ impl ParserState {
     fn advance(self, byte: &mut u8) -> ParserState {
         let (has_high_bit, low) = (*byte & HIGH_BIT != 0, *byte & !HIGH_BIT);
         match self {
-            ParserState::Field => ParserState::after_first(*byte),
+            ParserState::Field => ParserState::after_first_byte(*byte),
             ParserState::RestOfIndex { .. } if has_high_bit => self,
             ParserState::RestOfIndex { has_value: true } => ParserState::value(false),
             ParserState::RestOfIndex { has_value: false } => ParserState::Field,
@@ -152,7 +152,7 @@ struct Rewriter {
     /// Bytes of the current frame that were read, with its header.
     frame_read: usize,
     padding_bytes: usize,
-    next: ParserState,
+    parser_state: ParserState,
 }
 
 impl Rewriter {
@@ -179,7 +179,7 @@ impl Rewriter {
             && offset >= block_start
             && offset + self.padding_bytes < end
         {
-            self.next = self.next.advance(byte);
+            self.parser_state = self.parser_state.advance(byte);
         }
         self.frame_read = (offset + 1) % end;
     }
@@ -250,7 +250,7 @@ mod tests {
     #[test]
     fn nothing_but_the_authority_is_changed() {
         // `fill_byte` fills the authority values. `decoy` looks like an authority field, in places where it must stay unchanged.
-        let connection = |code: u8, x: u8| {
+        let connection = |huffman_flag: u8, fill_byte: u8| {
             let decoy: &[u8] = b"\x41\x01/";
             let flags = FLAG_PADDED | FLAG_PRIORITY;
             [
@@ -259,13 +259,25 @@ mod tests {
                 frame(0, 0, &[decoy]),
                 // A table size update, indexed fields, a path, and the authority with an indexed name.
                 frame(HEADERS, 0, &[b"\x3f\xe1\x1f\x83\xff\x41\x44\x03", decoy]),
-                frame(CONTINUATION, 0, &[&[0x41, code | 3, x]]),
-                frame(CONTINUATION, 4, &[&[x, x], b"\x0f\x01\x01/"]),
+                frame(CONTINUATION, 0, &[&[0x41, huffman_flag | 3, fill_byte]]),
+                frame(
+                    CONTINUATION,
+                    4,
+                    &[&[fill_byte, fill_byte], b"\x0f\x01\x01/"],
+                ),
                 // The authority with a literal name and a long value.
-                frame(HEADERS, 4, &[b"\x40\x0a:authority\x7f\x49", &[x; 200]]),
+                frame(
+                    HEADERS,
+                    4,
+                    &[b"\x40\x0a:authority\x7f\x49", &[fill_byte; 200]],
+                ),
                 frame(HEADERS, 4, &[b"\x00\x0auser-agent\x01/\x00\x01x\x00"]),
-                frame(HEADERS, flags, &[b"\x03\0\0", decoy, &[1, 1, x], decoy]),
-                frame(HEADERS, 4, &[&[0x11, 1, x]]),
+                frame(
+                    HEADERS,
+                    flags,
+                    &[b"\x03\0\0", decoy, &[1, 1, fill_byte], decoy],
+                ),
+                frame(HEADERS, 4, &[&[0x11, 1, fill_byte]]),
             ]
             .concat()
         };

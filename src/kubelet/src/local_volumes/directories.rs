@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kontiki_api::local_volumes::{CopyRequest, NAME_PREFIX, is_directory_name};
+use kontiki_api::local_volumes::{CopyRequest, VOLUME_NAME_PREFIX, is_directory_name};
 use kontiki_host::cgroups::{CgroupError, Cgroups};
 use kontiki_host::reflink::ReflinkError;
 use kontiki_reconcile::CallError;
 
 use crate::volumes::size_limits::SizeLimits;
-use crate::volumes::{VolumeError, file_error, use_record};
+use crate::volumes::{VolumeError, existence_marker, file_error};
 
 /// The maximum time for which pods are frozen. It is shorter than the time in which default probes fail three times.
 const FREEZE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -84,7 +84,7 @@ impl Directories {
         if dir.is_dir() {
             self.limits.rename(&dir, &unfinished)?;
         }
-        use_record::remove(&dir)?;
+        existence_marker::remove(&dir)?;
         Ok(remove_if_present(&unfinished)?)
     }
 
@@ -102,10 +102,10 @@ impl Directories {
         remove_if_present(&unfinished)?;
         fs::create_dir(&unfinished).map_err(file_error("create", &unfinished))?;
         // A volume gets a quota project, whose size limit is set when the volume is mounted. A snapshot has no limit.
-        if name.starts_with(NAME_PREFIX) {
+        if name.starts_with(VOLUME_NAME_PREFIX) {
             self.limits.assign_project(&unfinished)?;
         }
-        let running = self.running(cgroups);
+        let running = self.unfrozen_cgroups(cgroups);
         let copied = if running.is_empty() {
             (self.copy_tree)(&source, &unfinished, None)
         } else {
@@ -119,29 +119,29 @@ impl Directories {
         };
         match copied {
             Ok(()) => Ok(running),
-            Err(ReflinkError::Deadline) => Err(CopyError::TooSlow),
+            Err(ReflinkError::DeadlineExceeded) => Err(CopyError::TooSlow),
             Err(e) => Err(CopyError::Reflink(e)),
         }
     }
 
     /// Syncs a copy to disk, and renames it to its final name.
-    pub(super) fn finish(&self, name: &str) -> Result<(), CopyError> {
+    pub(super) fn finish_copy(&self, name: &str) -> Result<(), CopyError> {
         let (dir, unfinished) = self.paths(name)?;
         self.sync()?;
         self.limits.rename(&unfinished, &dir)?;
-        if name.starts_with(NAME_PREFIX) {
-            use_record::write(&dir);
+        if name.starts_with(VOLUME_NAME_PREFIX) {
+            existence_marker::write(&dir);
         }
         Ok(())
     }
 
     /// Removes the remains of a failed copy.
-    pub(super) fn abandon(&self, name: &str) -> Result<(), CopyError> {
+    pub(super) fn remove_unfinished(&self, name: &str) -> Result<(), CopyError> {
         Ok(remove_if_present(&self.paths(name)?.1)?)
     }
 
     /// The cgroups in which processes can run.
-    pub(super) fn running(&self, cgroups: &[String]) -> Vec<String> {
+    pub(super) fn unfrozen_cgroups(&self, cgroups: &[String]) -> Vec<String> {
         let running = cgroups
             .iter()
             .filter(|g| self.cgroups.exists_and_is_not_frozen(g));
@@ -160,7 +160,7 @@ impl Directories {
         for group in cgroups {
             self.cgroups.set_frozen(group, true)?;
         }
-        while !self.running(cgroups).is_empty() {
+        while !self.unfrozen_cgroups(cgroups).is_empty() {
             if Instant::now() > deadline {
                 return Err(CopyError::TooSlow);
             }
@@ -178,7 +178,11 @@ impl Directories {
         let mut is_complete = true;
         for group in cgroups.lines() {
             if let Err(e) = self.cgroups.set_frozen(group, false) {
-                tracing::error!(group, error = kontiki_base::chain(&e), "cannot thaw a pod");
+                tracing::error!(
+                    group,
+                    error = kontiki_base::error_chain(&e),
+                    "cannot thaw a pod"
+                );
                 is_complete = false;
             }
         }

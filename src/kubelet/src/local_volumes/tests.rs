@@ -59,7 +59,7 @@ impl TestNode {
     }
 
     /// Starts the request handler on a node with these annotations, and returns the node's annotations after the response.
-    async fn answer(&self, annotations: Value, copy_tree: CopyTree) -> Value {
+    async fn handle_requests(&self, annotations: Value, copy_tree: CopyTree) -> Value {
         let node = json!({"metadata": {"name": self.config.node_name, "annotations": annotations}});
         self.api.put(known::nodes(), node);
         let directories = Directories {
@@ -68,13 +68,14 @@ impl TestNode {
             cgroups: self.cgroups.clone(),
             copy_tree,
         };
-        follow(
+        watch_requests(
             &self.config,
             directories,
             Client::new(self.api.api(), "kubelet"),
             &self.tasks,
         );
-        let has_answer = |n: &[Value]| n[0]["metadata"]["annotations"][DIRECTORY].is_string();
+        let has_answer =
+            |n: &[Value]| n[0]["metadata"]["annotations"][DIRECTORY_ANNOTATION].is_string();
         self.api
             .wait_for(known::nodes(), "answered", has_answer)
             .await;
@@ -104,7 +105,7 @@ async fn only_directories_of_volumes_and_snapshots_are_removed() {
     }
     let request =
         json!({DISCARD_REQUESTS: "pvc-1,pvc-gone,snapshot-1,other,../pvc-2,pvc-/../other"});
-    let answer = node.answer(request, Box::new(copy_file)).await;
+    let answer = node.handle_requests(request, Box::new(copy_file)).await;
     assert_eq!(answer[DISCARD_RESULTS], "pvc-1,pvc-gone,snapshot-1");
     assert_eq!(fs::read_dir(node.path("")).expect("there").count(), 1);
     assert!(node.path("other").exists() && node.path("../pvc-2").exists());
@@ -126,7 +127,7 @@ async fn a_volume_is_copied_while_its_pods_are_frozen_and_before_it_is_removed()
         copy_file(source, target, deadline)
     });
     let request = json!({COPY_REQUESTS: snapshot_request(), DISCARD_REQUESTS: "pvc-1"});
-    let answer = node.answer(request, copy_tree).await;
+    let answer = node.handle_requests(request, copy_tree).await;
     assert_eq!(answer[COPY_RESULTS], r#"{"snapshot-1":"done"}"#);
     assert_eq!(
         fs::read_to_string(node.path("snapshot-1/file")).expect("copied"),
@@ -141,7 +142,7 @@ async fn a_copy_that_fails_leaves_no_directory_and_no_frozen_pod() {
     let user = node.run_pod("user", "data");
     let refuse: CopyTree = Box::new(|_, _, _| Err(ReflinkError::Unsupported));
     let answer = node
-        .answer(json!({COPY_REQUESTS: snapshot_request()}), refuse)
+        .handle_requests(json!({COPY_REQUESTS: snapshot_request()}), refuse)
         .await;
     assert!(
         answer[COPY_RESULTS]
@@ -164,7 +165,7 @@ async fn a_copy_is_discarded_if_a_pod_starts_during_it() {
         copy_file(source, target, deadline)
     });
     let answer = node
-        .answer(json!({COPY_REQUESTS: snapshot_request()}), copy_tree)
+        .handle_requests(json!({COPY_REQUESTS: snapshot_request()}), copy_tree)
         .await;
     assert!(
         answer[COPY_RESULTS].to_string().contains("has started"),
@@ -179,6 +180,6 @@ async fn a_kubelet_that_starts_thaws_the_pods_of_an_interrupted_copy() {
     let user = node.run_pod("user", "data");
     node.cgroups.set_frozen(&user, true).expect("frozen");
     fs::write(node.path("..frozen"), &user).expect("written");
-    node.answer(json!({}), Box::new(copy_file)).await;
+    node.handle_requests(json!({}), Box::new(copy_file)).await;
     assert!(node.cgroups.exists_and_is_not_frozen(&user));
 }

@@ -40,7 +40,7 @@ pub(crate) struct Line<'a> {
     pub(super) time: &'a str,
     pub(super) stream: LogStream,
     /// Whether the container's line ends here.
-    pub(crate) full: bool,
+    pub(crate) is_full: bool,
     pub(crate) text: &'a [u8],
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn parse(line: &[u8]) -> Option<Line<'_>> {
     Some(Line {
         time,
         stream,
-        full,
+        is_full: full,
         text: parts.next()?,
     })
 }
@@ -87,7 +87,7 @@ fn fixed_width(time: &str) -> String {
 
 /// The state of a line that was too long to buffer and continues in the next input.
 #[derive(Clone, Copy)]
-struct Overlong {
+struct OverlongLine {
     is_selected: bool,
     full: bool,
 }
@@ -96,12 +96,12 @@ struct Overlong {
 pub(super) struct Formatter {
     options: LogOptions,
     buffered: Vec<u8>,
-    overlong: Option<Overlong>,
+    overlong: Option<OverlongLine>,
     /// Whether the last line of stdout and of stderr was partial.
     is_partial: [bool; 2],
     reached_since: bool,
     /// The bytes that remain of `limit_bytes`.
-    left: Option<u64>,
+    remaining_bytes: Option<u64>,
 }
 
 impl Formatter {
@@ -111,14 +111,14 @@ impl Formatter {
             overlong: None,
             is_partial: [false; 2],
             reached_since: options.since.is_none(),
-            left: options.limit_bytes,
+            remaining_bytes: options.limit_bytes,
             options,
         }
     }
 
     /// Whether `limit_bytes` is reached.
     pub(super) fn is_exhausted(&self) -> bool {
-        self.left == Some(0)
+        self.remaining_bytes == Some(0)
     }
 
     /// Appends the output for the next bytes of the file.
@@ -139,16 +139,16 @@ impl Formatter {
                 continue;
             }
             if newline.is_some() && self.buffered.is_empty() {
-                self.line(piece, true, out);
+                self.format_line(piece, true, out);
                 continue;
             }
             self.buffered.extend_from_slice(piece);
             if newline.is_some() {
                 let line = std::mem::take(&mut self.buffered);
-                self.line(&line, true, out);
+                self.format_line(&line, true, out);
             } else if self.buffered.len() > BUFFERED_BYTES_MAX {
                 let line = std::mem::take(&mut self.buffered);
-                self.overlong = Some(self.line(&line, false, out));
+                self.overlong = Some(self.format_line(&line, false, out));
             }
         }
     }
@@ -157,14 +157,14 @@ impl Formatter {
     pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
         let line = std::mem::take(&mut self.buffered);
         if !line.is_empty() {
-            self.line(&line, false, out);
+            self.format_line(&line, false, out);
         }
         self.overlong = None;
     }
 
     /// Appends the output for a line of the file, or for its start. Returns how the rest of an overlong line is treated.
-    fn line(&mut self, line: &[u8], has_newline: bool, out: &mut Vec<u8>) -> Overlong {
-        let skipped = Overlong {
+    fn format_line(&mut self, line: &[u8], has_newline: bool, out: &mut Vec<u8>) -> OverlongLine {
+        let skipped = OverlongLine {
             is_selected: false,
             full: false,
         };
@@ -184,32 +184,32 @@ impl Formatter {
             self.reached_since = true;
         }
         let is_partial = &mut self.is_partial[usize::from(line.stream == LogStream::Stderr)];
-        let continues = std::mem::replace(is_partial, !line.full);
+        let continues = std::mem::replace(is_partial, !line.is_full);
         if self.options.timestamps && !continues {
-            self.show(format!("{} ", fixed_width(line.time)).as_bytes(), out);
+            self.append_within_limit(format!("{} ", fixed_width(line.time)).as_bytes(), out);
         }
-        self.show(line.text, out);
-        if has_newline && line.full {
-            self.show(b"\n", out);
+        self.append_within_limit(line.text, out);
+        if has_newline && line.is_full {
+            self.append_within_limit(b"\n", out);
         }
-        Overlong {
+        OverlongLine {
             is_selected: true,
-            full: line.full,
+            full: line.is_full,
         }
     }
 
     fn append_if(&mut self, is_selected: bool, bytes: &[u8], out: &mut Vec<u8>) {
         if is_selected {
-            self.show(bytes, out);
+            self.append_within_limit(bytes, out);
         }
     }
 
-    fn show(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
-        let allowed = self.left.map_or(bytes.len(), |l| {
+    fn append_within_limit(&mut self, bytes: &[u8], out: &mut Vec<u8>) {
+        let allowed = self.remaining_bytes.map_or(bytes.len(), |l| {
             usize::try_from(l).unwrap_or(usize::MAX).min(bytes.len())
         });
         out.extend_from_slice(&bytes[..allowed]);
-        if let Some(left) = &mut self.left {
+        if let Some(left) = &mut self.remaining_bytes {
             *left -= u64::try_from(allowed).expect("a length fits");
         }
     }

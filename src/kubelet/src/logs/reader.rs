@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::format::{Formatter, LogOptions};
 use super::tail;
-use crate::dir_changes::DirWatcher;
+use crate::dir_watcher::DirWatcher;
 
 /// The size of the first read. Each read that fills its block doubles the size, so only readers of long logs hold a large block.
 const BLOCK_BYTES_INITIAL: usize = 32 << 10;
@@ -71,9 +71,10 @@ impl Reader {
         let mut file = File::open(path).await?;
         if let Some(lines) = options.tail_lines {
             let (mut blocking, stream) = (file.try_clone().await?.into_std().await, options.stream);
-            let found =
-                tokio::task::spawn_blocking(move || tail::start(&mut blocking, lines, stream))
-                    .await;
+            let found = tokio::task::spawn_blocking(move || {
+                tail::start_offset(&mut blocking, lines, stream)
+            })
+            .await;
             let start = found.map_err(io::Error::other)??;
             file.seek(SeekFrom::Start(start)).await?;
         }
@@ -115,7 +116,7 @@ impl Reader {
             if let Some(file) = follow.successor.take() {
                 self.formatter.finish(&mut out);
                 self.file = file;
-            } else if let Some(file) = successor(&self.file, &self.path).await? {
+            } else if let Some(file) = open_if_rotated(&self.file, &self.path).await? {
                 follow.successor = Some(file);
                 tokio::time::sleep(LAST_WRITE_DELAY).await;
             } else if follow.container_exited {
@@ -136,14 +137,14 @@ impl Reader {
     }
 }
 
-fn same(a: &Metadata, b: &Metadata) -> bool {
+fn is_same_file(a: &Metadata, b: &Metadata) -> bool {
     (a.dev(), a.ino()) == (b.dev(), b.ino())
 }
 
 /// Opens the file at the path if it differs from the open file, which means that the log was rotated.
-async fn successor(open: &File, path: &Path) -> io::Result<Option<File>> {
+async fn open_if_rotated(open: &File, path: &Path) -> io::Result<Option<File>> {
     match tokio::fs::metadata(path).await {
-        Ok(m) if !same(&m, &open.metadata().await?) => match File::open(path).await {
+        Ok(m) if !is_same_file(&m, &open.metadata().await?) => match File::open(path).await {
             Ok(f) => Ok(Some(f)),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(e),

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 
 use crate::config::Config;
 use crate::cri::{Runtime, RuntimeError, v1 as cri};
@@ -93,7 +93,7 @@ async fn list_runtime(
         .list_pod_sandbox(cri::ListPodSandboxRequest::default())
         .await?
         .items;
-    let mut known = RuntimeContainers::new();
+    let mut by_log_dir = RuntimeContainers::new();
     for c in containers {
         let (Some(dir), Some(name)) = (dir_name_of(&c.labels), c.labels.get(CONTAINER_NAME_LABEL))
         else {
@@ -101,7 +101,7 @@ async fn list_runtime(
         };
         let is_running = c.state() == cri::ContainerState::ContainerRunning;
         let attempt = c.metadata.as_ref().map_or(0, |m| m.attempt);
-        known
+        by_log_dir
             .entry((dir, name.clone()))
             .or_default()
             .push(RuntimeContainer {
@@ -111,7 +111,7 @@ async fn list_runtime(
             });
     }
     Ok((
-        known,
+        by_log_dir,
         sandboxes
             .into_iter()
             .filter_map(|s| s.metadata.map(|m| m.uid))
@@ -175,7 +175,7 @@ async fn execute(runtime: &Runtime, root: &Path, command: LogCommand) -> bool {
     if let Err(e) = &result
         && e.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(path = %path.display(), error = chain(e), "cannot rotate or remove a log");
+        tracing::warn!(path = %path.display(), error = error_chain(e), "cannot rotate or remove a log");
     }
     result.is_ok()
 }
@@ -236,7 +236,7 @@ pub fn start_rotation(config: &Config, runtime: &Runtime, pods: Arc<dyn PodListe
                 }
                 let rotated = rotate_all(&root, limits, &runtime, &*pods).await;
                 interval = rotated.unwrap_or_else(|e| {
-                    tracing::debug!(error = chain(&e), "cannot rotate logs, will retry");
+                    tracing::debug!(error = error_chain(&e), "cannot rotate logs, will retry");
                     INTERVAL
                 });
             }

@@ -10,7 +10,7 @@ const HEAD_BYTES: usize = 128;
 
 /// Whether this line of the file completes a line of the container's output. An unfinished newest line counts too.
 fn ends_line(head: &[u8], stream: Option<LogStream>, newest: bool) -> bool {
-    parse(head).is_some_and(|l| stream.is_none_or(|s| s == l.stream) && (l.full || newest))
+    parse(head).is_some_and(|l| stream.is_none_or(|s| s == l.stream) && (l.is_full || newest))
 }
 
 /// Prepends a piece to the start of a line.
@@ -21,15 +21,15 @@ fn prepend(head: &mut Vec<u8>, piece: &[u8]) {
 }
 
 /// The offset of the last `lines` lines. Only the blocks after it are read.
-pub(super) fn start<F: Read + Seek>(
+pub(super) fn start_offset<F: Read + Seek>(
     file: &mut F,
     lines: u64,
     stream: Option<LogStream>,
 ) -> io::Result<u64> {
-    start_by_blocks(file, lines, stream, BLOCK_BYTES)
+    start_offset_with_block_size(file, lines, stream, BLOCK_BYTES)
 }
 
-fn start_by_blocks<F: Read + Seek>(
+fn start_offset_with_block_size<F: Read + Seek>(
     file: &mut F,
     lines: u64,
     stream: Option<LogStream>,
@@ -80,7 +80,9 @@ mod tests {
 
     fn tail(lines: u64, stream: Option<LogStream>) -> &'static str {
         let starts: Vec<u64> = [1, 3, 16, 1000]
-            .map(|b| start_by_blocks(&mut Cursor::new(LOG), lines, stream, b).expect("read"))
+            .map(|b| {
+                start_offset_with_block_size(&mut Cursor::new(LOG), lines, stream, b).expect("read")
+            })
             .into();
         assert!(starts.iter().all(|s| *s == starts[0]), "{starts:?}");
         &LOG[usize::try_from(starts[0]).expect("fits")..]
@@ -105,7 +107,7 @@ mod tests {
     fn a_file_without_lines_is_read_from_its_start() {
         for text in ["", "\n", "garbage"] {
             assert_eq!(
-                start(&mut Cursor::new(text), 1, None).expect("read"),
+                start_offset(&mut Cursor::new(text), 1, None).expect("read"),
                 0,
                 "{text:?}"
             );

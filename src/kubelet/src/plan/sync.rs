@@ -9,7 +9,7 @@ use kontiki_host::cgroups::CgroupLimits;
 use super::{Command, PlanInput, PodWorkerPlan};
 use crate::allocation::{ContainerResize, ResizeDiff, container_resize};
 use crate::container_config::hash;
-use crate::crash_backoff::{CrashBackoff, after};
+use crate::crash_backoff::{CrashBackoff, saturating_add};
 use crate::pod::resources::{max_limits, pod_limits};
 use crate::pod::{Container, ContainerStatusView, Pod, RestartPolicy};
 use crate::pod_state::{Operation, PodSetupState, PodState, PodWorkerState};
@@ -24,8 +24,8 @@ const VOLUME_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 const CONTAINERS_KEPT: u32 = 2;
 
 pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
-    let PodSetupState::Ready { refreshed_at, .. } = input.state.resources else {
-        return plan.push_pod_step(input, Command::SetUp);
+    let PodSetupState::Ready { refreshed_at, .. } = input.state.setup else {
+        return plan.push_pod_command(input, Command::SetUp);
     };
     refresh_volumes(input, plan, refreshed_at);
     let Some(sandbox) = input.observed().ready_sandbox() else {
@@ -36,7 +36,7 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
     for c in &input.pod.spec.ephemeral_containers {
         start_ephemeral(input, plan, sandbox, c);
     }
-    if !end_earlier_round(input, plan) {
+    if !stop_earlier_restart_round(input, plan) {
         return;
     }
     for (index, c) in input.pod.spec.init_containers.iter().enumerate() {
@@ -54,15 +54,22 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
     // Containers start concurrently, but not before the postStart hook of an earlier container has ended: service meshes rely on that.
     let mut awaits_hook = false;
     for c in &input.pod.spec.containers {
-        if awaits_hook && !input.observed().running().any(|s| s.name == c.name) {
+        if awaits_hook
+            && !input
+                .observed()
+                .running_containers()
+                .any(|s| s.name == c.name)
+        {
             continue;
         }
         // A container that has exited and is not to be restarted does not run again in a new sandbox either.
         let exited = input
             .observed()
-            .latest(&c.name)
+            .latest_container(&c.name)
             .filter(|s| s.state == ContainerState::Exited);
-        if exited.is_none_or(|s| s.should_be_restarted(input.pod, c)) && !input.has_vanished(c) {
+        if exited.is_none_or(|s| s.should_be_restarted(input.pod, c))
+            && !input.is_lost_and_not_restartable(c)
+        {
             sync_container(input, plan, sandbox, c);
         }
         let is_its_start = |command: &Command| matches!(command, Command::StartContainer { name, .. } if *name == c.name);
@@ -73,11 +80,11 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
 
 /// Handles the restart rule `RestartAllContainers`, each use of which begins a new round: kills the containers of earlier rounds, without
 /// hooks and grace period. Returns whether new containers may start.
-fn end_earlier_round(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) -> bool {
+fn stop_earlier_restart_round(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) -> bool {
     let mut is_ended = true;
     for c in input
         .observed()
-        .running()
+        .running_containers()
         .filter(|c| c.is_from_earlier_restart_round)
     {
         let message = format!(
@@ -101,7 +108,9 @@ fn is_initialized(input: &PlanInput<'_>, index: usize) -> bool {
     let spec = &input.pod.spec;
     let newest = input.observed().sandboxes.first();
     let latest = |name: &str| {
-        let latest = input.observed().latest_in(&newest?.id, name);
+        let latest = input
+            .observed()
+            .latest_container_in_sandbox(&newest?.id, name);
         latest.filter(|c| !c.is_from_earlier_restart_round)
     };
     let mut later = spec.init_containers[index + 1..]
@@ -114,13 +123,13 @@ fn is_initialized(input: &PlanInput<'_>, index: usize) -> bool {
 
 /// Whether a running pod has reached the time for the periodic update of its volumes.
 pub(crate) fn is_volume_refresh_due(state: &PodState, now: Timestamp) -> bool {
-    let PodSetupState::Ready { refreshed_at, .. } = state.resources else {
+    let PodSetupState::Ready { refreshed_at, .. } = state.setup else {
         return false;
     };
-    state.worker == PodWorkerState::Sync
+    state.worker_state == PodWorkerState::Sync
         && state.operations.is_empty()
         && !state.pod.spec.volumes.is_empty()
-        && after(refreshed_at, VOLUME_REFRESH_INTERVAL) <= now
+        && saturating_add(refreshed_at, VOLUME_REFRESH_INTERVAL) <= now
 }
 
 fn refresh_volumes(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, refreshed_at: Timestamp) {
@@ -129,9 +138,9 @@ fn refresh_volumes(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, refreshed_at
     {
         return;
     }
-    let due = after(refreshed_at, VOLUME_REFRESH_INTERVAL);
+    let due = saturating_add(refreshed_at, VOLUME_REFRESH_INTERVAL);
     if due > input.now {
-        plan.wake(due);
+        plan.wake_no_later_than(due);
     } else {
         plan.commands.push(Command::RefreshVolumes);
     }
@@ -139,19 +148,19 @@ fn refresh_volumes(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, refreshed_at
 
 fn resize(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
     let limits = input.state.cgroup_limits.as_ref();
-    let diff = ResizeDiff::new(input.pod, input.observed(), input.applied, limits);
+    let diff = ResizeDiff::new(input.pod, input.observed(), input.applied_resources, limits);
     if !diff.needs_in_place_update() || input.state.operations.contains(&Operation::Resize) {
         return;
     }
     match input.state.resize.failure {
-        Some(f) if f.retry_at > input.now => plan.wake(f.retry_at),
+        Some(f) if f.retry_at > input.now => plan.wake_no_later_than(f.retry_at),
         _ => plan.commands.push(Command::Resize),
     }
 }
 
 fn replace_sandbox(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
     // Containers in a broken sandbox have lost their network.
-    let running: Vec<&ContainerStatus> = input.observed().running().collect();
+    let running: Vec<&ContainerStatus> = input.observed().running_containers().collect();
     for c in &running {
         let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
         plan.push_stop(input, c, input.pod.grace_seconds(), message, None);
@@ -165,7 +174,7 @@ fn replace_sandbox(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
         Some(old) => old.attempt.checked_add(1),
     };
     if let Some(attempt) = attempt {
-        plan.push_pod_step(input, Command::CreateSandbox { attempt });
+        plan.push_pod_command(input, Command::CreateSandbox { attempt });
     }
 }
 
@@ -189,15 +198,15 @@ fn remove_superseded(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, current: &
     // Containers in old sandboxes that are kept are removed too: one that was never started there reserves the name of its successor.
     obsolete.retain(|c| c.sandbox_id == current.id || in_use.contains(&*c.sandbox_id));
     for c in obsolete {
-        plan.push(input, Command::RemoveContainer { id: c.id.clone() });
+        plan.push_unless_running(input, Command::RemoveContainer { id: c.id.clone() });
     }
     let sandboxes = input.observed().sandboxes.iter();
     for old in sandboxes.filter(|s| s.id != current.id) {
         let id = old.id.clone();
         if !in_use.contains(&*id) {
-            plan.push(input, Command::RemoveSandbox { id });
+            plan.push_unless_running(input, Command::RemoveSandbox { id });
         } else if !input.state.runtime.released_sandboxes.contains(&id) {
-            plan.push(input, Command::ReleaseSandbox { id });
+            plan.push_unless_running(input, Command::ReleaseSandbox { id });
         }
     }
 }
@@ -212,7 +221,9 @@ fn sync_container(
     if input.is_starting(&container.name) {
         return false;
     }
-    let latest = input.observed().latest_in(&sandbox.id, &container.name);
+    let latest = input
+        .observed()
+        .latest_container_in_sandbox(&sandbox.id, &container.name);
     let Some(status) = latest.filter(|s| s.state != ContainerState::Created) else {
         start(input, plan, sandbox, container);
         return false;
@@ -242,7 +253,7 @@ fn sync_container(
                     input.now,
                 );
                 if restart_at > input.now && status.has_crashed() {
-                    plan.wake(restart_at);
+                    plan.wake_no_later_than(restart_at);
                 } else {
                     start(input, plan, sandbox, container);
                 }
@@ -260,7 +271,7 @@ fn stop_if_outdated(
     status: &ContainerStatus,
 ) {
     let (name, grace) = (&container.name, input.pod.grace_seconds());
-    let failed = input.probes.get(&status.id).and_then(|r| r.failed);
+    let failed = input.probes.get(&status.id).and_then(|r| r.failed_probe);
     let (message, grace, reason) = if let Some((probe, probe_grace)) = failed {
         let message = format!("Container {name} failed {probe} probe, will be restarted");
         let grace = probe_grace.unwrap_or(grace);
@@ -268,7 +279,9 @@ fn stop_if_outdated(
     } else if status.hash != hash(container) {
         let message = format!("Container {name} definition changed, will be restarted");
         (message, grace, RestartReason::SpecChanged)
-    } else if container_resize(input.pod, container, input.applied) == ContainerResize::Restart {
+    } else if container_resize(input.pod, container, input.applied_resources)
+        == ContainerResize::Restart
+    {
         let message = format!("Container {name} resize requires restart");
         (message, grace, RestartReason::SpecChanged)
     } else {
@@ -288,7 +301,7 @@ fn start_ephemeral(
     sandbox: &SandboxStatus,
     container: &Container,
 ) {
-    let was_started = match input.observed().latest(&container.name) {
+    let was_started = match input.observed().latest_container(&container.name) {
         Some(s) => s.state != ContainerState::Created,
         // The container was removed with its sandbox.
         None => {
@@ -300,18 +313,18 @@ fn start_ephemeral(
         return;
     }
     // A volume that no container has used before is not set up yet.
-    let is_set_up = |name: &str| matches!(&input.state.resources, PodSetupState::Ready { volume_paths, .. } if volume_paths.contains_key(name));
+    let is_set_up = |name: &str| matches!(&input.state.setup, PodSetupState::Ready { volume_paths, .. } if volume_paths.contains_key(name));
     let mut volumes = input.pod.spec.volumes.iter();
     if volumes.all(|v| !container.uses_volume(&v.name) || is_set_up(&v.name)) {
         start(input, plan, sandbox, container);
     } else if !plan.commands.contains(&Command::SetUp) {
-        plan.push_pod_step(input, Command::SetUp);
+        plan.push_pod_command(input, Command::SetUp);
     }
 }
 
 /// The attempt number of the next container of this name, which is its `restartCount`.
 pub fn next_attempt(pod: &Pod, observed: &PodRuntimeStatus, name: &str) -> u32 {
-    match observed.latest(name) {
+    match observed.latest_container(name) {
         Some(c) if c.state == ContainerState::Created => c.attempt,
         Some(c) => c.attempt.saturating_add(1),
         // The runtime no longer has the earlier containers, but the pod's status has their count.
@@ -336,10 +349,12 @@ fn start(
     if let Some(f) = input.state.start_failure(&container.name)
         && f.failure.retry_at > input.now
     {
-        return plan.wake(f.failure.retry_at);
+        return plan.wake_no_later_than(f.failure.retry_at);
     }
     // A container that was created but never started is removed first, because it occupies the name.
-    let latest = input.observed().latest_in(&sandbox.id, &container.name);
+    let latest = input
+        .observed()
+        .latest_container_in_sandbox(&sandbox.id, &container.name);
     if latest.is_some_and(|s| s.state == ContainerState::Created) {
         return;
     }
@@ -347,6 +362,6 @@ fn start(
         name: container.name.clone(),
         attempt: next_attempt(input.pod, input.observed(), &container.name),
         sandbox_id: sandbox.id.clone(),
-        round: restart_rounds::current(input.pod, input.observed()),
+        round: restart_rounds::current_round(input.pod, input.observed()),
     });
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::{Command, PlanInput, PodWorkerPlan};
-use crate::crash_backoff::after;
+use crate::crash_backoff::saturating_add;
 use crate::pod_state::PodSetupState;
 use crate::runtime_status::ContainerStatus;
 
@@ -22,11 +22,12 @@ pub(super) fn sync_terminating_pod(
 ) {
     stop_containers(input, plan, since);
     // A container that is still being started is stopped by a later plan.
-    if input.observed().running().next().is_some() || !input.state.operations.is_empty() {
+    if input.observed().running_containers().next().is_some() || !input.state.operations.is_empty()
+    {
         return;
     }
     if let Some(s) = input.observed().ready_sandbox() {
-        plan.push_pod_step(input, Command::StopSandbox { id: s.id.clone() });
+        plan.push_pod_command(input, Command::StopSandbox { id: s.id.clone() });
     }
 }
 
@@ -40,21 +41,21 @@ pub(super) fn sync_terminated_pod(
         return;
     }
     if input.state.has_prepared_claims {
-        return plan.push_pod_step(input, Command::UnprepareClaims);
+        return plan.push_pod_command(input, Command::UnprepareClaims);
     }
     let is_deleted = input.state.is_deleted;
     if !is_deleted && !input.pod.metadata.is_deleting() {
         let is_released = matches!(
-            input.state.resources,
+            input.state.setup,
             PodSetupState::Released | PodSetupState::Removed
         );
         if !is_released {
-            plan.push_pod_step(input, Command::CleanUp);
+            plan.push_pod_command(input, Command::CleanUp);
         }
         // A sandbox that has died, or whose stop has failed, still has its address and host ports.
         let sandboxes = input.observed().sandboxes.iter();
         for s in sandboxes.filter(|s| !input.state.runtime.released_sandboxes.contains(&s.id)) {
-            plan.push(input, Command::ReleaseSandbox { id: s.id.clone() });
+            plan.push_unless_running(input, Command::ReleaseSandbox { id: s.id.clone() });
         }
         return remove_evicted_containers(input, plan, since);
     }
@@ -64,12 +65,12 @@ pub(super) fn sync_terminated_pod(
     }
     if !input.observed().sandboxes.is_empty() {
         for s in &input.observed().sandboxes {
-            plan.push(input, Command::RemoveSandbox { id: s.id.clone() });
+            plan.push_unless_running(input, Command::RemoveSandbox { id: s.id.clone() });
         }
-    } else if !matches!(input.state.resources, PodSetupState::Removed) {
-        plan.push_pod_step(input, Command::CleanUp);
+    } else if !matches!(input.state.setup, PodSetupState::Removed) {
+        plan.push_pod_command(input, Command::CleanUp);
     } else if !is_deleted {
-        plan.push_pod_step(input, Command::DeletePod);
+        plan.push_pod_command(input, Command::DeletePod);
     }
 }
 
@@ -83,12 +84,12 @@ fn remove_evicted_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, si
     if !is_evicted || input.observed().containers.is_empty() {
         return;
     }
-    let due = after(since, EVICTED_STATUS_TIMEOUT);
+    let due = saturating_add(since, EVICTED_STATUS_TIMEOUT);
     if !input.pod.is_terminal() && due > input.now {
-        return plan.wake(due);
+        return plan.wake_no_later_than(due);
     }
     for c in &input.observed().containers {
-        plan.push(input, Command::RemoveContainer { id: c.id.clone() });
+        plan.push_unless_running(input, Command::RemoveContainer { id: c.id.clone() });
     }
 }
 
@@ -108,14 +109,14 @@ fn stop_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, since: Times
     };
     let grace_max = input
         .state
-        .termination
+        .forced_termination
         .map_or(i64::MAX, |t| t.grace_seconds);
     let grace = grace.min(grace_max);
     let message = |c: &ContainerStatus| format!("Stopping container {}", c.name);
     let position = |c: &ContainerStatus| sidecars.iter().position(|n| *n == c.name);
     let (running_sidecars, others): (Vec<&ContainerStatus>, Vec<&ContainerStatus>) = input
         .observed()
-        .running()
+        .running_containers()
         .partition(|c| position(c).is_some());
     for c in &others {
         plan.push_stop(input, c, grace, message(c), None);

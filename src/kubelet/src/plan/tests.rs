@@ -12,11 +12,11 @@ use crate::pod_state::{ContainerFailures, OperationFailure, PodSetupState};
 use crate::runtime_status::SandboxStatus;
 use crate::volumes::VolumePaths;
 
-mod clock;
+mod clock_rollback;
 mod order;
 mod restart_all;
 
-fn at(second: i64) -> Timestamp {
+fn time_at(second: i64) -> Timestamp {
     Timestamp::from_second(1_000_000 + second).expect("in range")
 }
 
@@ -31,29 +31,29 @@ fn pod(spec: Value) -> Pod {
     .expect("a pod")
 }
 
-fn web() -> Pod {
+fn web_pod() -> Pod {
     pod(json!({"containers": [{"name": "web", "image": "i"}]}))
 }
 
 /// The input of a plan. Each test changes only the fields that matter to it.
-struct Case {
+struct PlanFixture {
     pod: Pod,
     state: PodState,
     probes: HashMap<String, ProbeResults>,
     applied: PodResources,
 }
 
-impl Case {
+impl PlanFixture {
     /// A pod that is set up and has no sandbox yet.
-    fn of(pod: Pod) -> Case {
+    fn with_pod(pod: Pod) -> PlanFixture {
         let resources = PodSetupState::Ready {
             volume_paths: VolumePaths::new(),
-            refreshed_at: at(100),
+            refreshed_at: time_at(100),
         };
-        Case {
+        PlanFixture {
             applied: PodResources::of(&pod),
             state: PodState {
-                resources,
+                setup: resources,
                 cgroup_limits: Some(pod_limits(&pod)),
                 ..PodState::default()
             },
@@ -62,25 +62,25 @@ impl Case {
         }
     }
 
-    fn sandbox(mut self, id: &str, attempt: u32, ready: bool) -> Case {
+    fn with_sandbox(mut self, id: &str, attempt: u32, ready: bool) -> PlanFixture {
         let sandbox = SandboxStatus {
             id: id.into(),
             attempt,
             ready,
-            created_at: at(0),
+            created_at: time_at(0),
             ips: vec!["10.244.0.2".into()],
         };
         self.state.runtime.observed.sandboxes.insert(0, sandbox);
         self
     }
 
-    fn container(
+    fn with_container(
         mut self,
         name: &str,
         attempt: u32,
         state: ContainerState,
         exit_code: i32,
-    ) -> Case {
+    ) -> PlanFixture {
         let spec = self.pod.container(name).expect("in the pod").clone();
         let observed = &mut self.state.runtime.observed;
         let sandbox = observed.sandboxes.first().expect("made before");
@@ -92,7 +92,7 @@ impl Case {
             state,
             hash: hash(&spec),
             exit_code,
-            finished_at: (state == ContainerState::Exited).then(|| at(90)),
+            finished_at: (state == ContainerState::Exited).then(|| time_at(90)),
             grace_seconds: 7,
             ..ContainerStatus::default()
         };
@@ -100,7 +100,7 @@ impl Case {
             let healthy = ProbeResults {
                 started: true,
                 ready: true,
-                failed: None,
+                failed_probe: None,
             };
             self.probes.insert(status.id.clone(), healthy);
         }
@@ -117,8 +117,8 @@ impl Case {
             pod: &self.pod,
             state: &self.state,
             probes: &self.probes,
-            applied: &self.applied,
-            now: at(100),
+            applied_resources: &self.applied,
+            now: time_at(100),
         })
     }
 
@@ -129,31 +129,31 @@ impl Case {
 
 fn failure(retry_at: Timestamp) -> Option<OperationFailure> {
     Some(OperationFailure {
-        at: at(99),
+        at: time_at(99),
         retry_at,
         count: 1,
     })
 }
 
-fn crashed(backoff: CrashBackoff) -> ContainerFailures {
+fn failures_with_backoff(backoff: CrashBackoff) -> ContainerFailures {
     ContainerFailures {
-        crashes: Some(backoff),
+        crash_backoff: Some(backoff),
         ..ContainerFailures::default()
     }
 }
 
-fn starting(name: &str) -> Operation {
+fn start_operation(name: &str) -> Operation {
     Operation::StartContainer(name.into())
 }
 
-fn stopping(name: &str, grace_seconds: i64) -> Operation {
+fn stop_operation(name: &str, grace_seconds: i64) -> Operation {
     Operation::StopContainer {
         name: name.into(),
         grace_seconds,
     }
 }
 
-fn start_of(name: &str, attempt: u32) -> Command {
+fn start_command(name: &str, attempt: u32) -> Command {
     Command::StartContainer {
         name: name.into(),
         attempt,
@@ -164,37 +164,36 @@ fn start_of(name: &str, attempt: u32) -> Command {
 
 #[test]
 fn a_new_pod_is_set_up_before_its_sandbox_and_containers() {
-    let mut case = Case::of(web());
-    let ready = std::mem::take(&mut case.state.resources);
+    let mut case = PlanFixture::with_pod(web_pod());
+    let ready = std::mem::take(&mut case.state.setup);
     assert_eq!(case.commands(), [Command::SetUp]);
-    case.state.resources = ready;
+    case.state.setup = ready;
     assert_eq!(case.commands(), [Command::CreateSandbox { attempt: 0 }]);
     case.state.operations.insert(Operation::Pod);
     assert_eq!(case.commands(), []);
     case.state.operations.clear();
-    let mut case = case.sandbox("s", 0, true);
-    assert_eq!(case.commands(), [start_of("web", 0)]);
-    case.state.operations.insert(starting("web"));
+    let mut case = case.with_sandbox("s", 0, true);
+    assert_eq!(case.commands(), [start_command("web", 0)]);
+    case.state.operations.insert(start_operation("web"));
     assert_eq!(case.commands(), []);
 }
 
 #[test]
 fn a_healthy_pod_is_left_alone() {
-    let case =
-        Case::of(web())
-            .sandbox("s", 0, true)
-            .container("web", 0, ContainerState::Running, 0);
+    let case = PlanFixture::with_pod(web_pod())
+        .with_sandbox("s", 0, true)
+        .with_container("web", 0, ContainerState::Running, 0);
     assert_eq!(case.plan(), PodWorkerPlan::default());
 }
 
 #[test]
 fn a_failed_set_up_is_retried_after_its_delay() {
-    let mut case = Case::of(web());
-    case.state.pod_operation_failure = failure(at(130));
+    let mut case = PlanFixture::with_pod(web_pod());
+    case.state.pod_operation_failure = failure(time_at(130));
     assert_eq!(
         case.plan(),
         PodWorkerPlan {
-            wake_at: Some(at(130)),
+            wake_at: Some(time_at(130)),
             ..PodWorkerPlan::default()
         }
     );
@@ -204,32 +203,30 @@ fn a_failed_set_up_is_retried_after_its_delay() {
 fn init_containers_run_one_after_the_other() {
     let spec =
         json!({"initContainers": [{"name": "a"}, {"name": "b"}], "containers": [{"name": "web"}]});
-    let case = Case::of(pod(spec.clone())).sandbox("s", 0, true);
-    assert_eq!(case.commands(), [start_of("a", 0)]);
-    let case = case.container("a", 0, ContainerState::Running, 0);
+    let case = PlanFixture::with_pod(pod(spec.clone())).with_sandbox("s", 0, true);
+    assert_eq!(case.commands(), [start_command("a", 0)]);
+    let case = case.with_container("a", 0, ContainerState::Running, 0);
     assert_eq!(case.commands(), []);
-    let case =
-        Case::of(pod(spec))
-            .sandbox("s", 0, true)
-            .container("a", 0, ContainerState::Exited, 0);
-    assert_eq!(case.commands(), [start_of("b", 0)]);
-    let case = case.container("b", 0, ContainerState::Exited, 1);
+    let case = PlanFixture::with_pod(pod(spec))
+        .with_sandbox("s", 0, true)
+        .with_container("a", 0, ContainerState::Exited, 0);
+    assert_eq!(case.commands(), [start_command("b", 0)]);
+    let case = case.with_container("b", 0, ContainerState::Exited, 1);
     assert_eq!(
         case.commands(),
-        [start_of("b", 1)],
+        [start_command("b", 1)],
         "restartPolicy Always retries it"
     );
-    let case = case.container("b", 1, ContainerState::Exited, 0);
-    assert_eq!(case.commands(), [start_of("web", 0)]);
+    let case = case.with_container("b", 1, ContainerState::Exited, 0);
+    assert_eq!(case.commands(), [start_command("web", 0)]);
 }
 
 #[test]
 fn a_failed_init_container_terminates_a_pod_with_restart_policy_never() {
     let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "a"}], "containers": [{"name": "web"}]});
-    let case =
-        Case::of(pod(spec))
-            .sandbox("s", 0, true)
-            .container("a", 0, ContainerState::Exited, 1);
+    let case = PlanFixture::with_pod(pod(spec))
+        .with_sandbox("s", 0, true)
+        .with_container("a", 0, ContainerState::Exited, 1);
     let plan = case.plan();
     assert!(plan.is_terminating());
     assert_eq!(plan.commands, [Command::StopSandbox { id: "s".into() }]);
@@ -241,17 +238,16 @@ fn sidecars_start_first_and_stop_last() {
         "initContainers": [{"name": "side", "restartPolicy": "Always"}, {"name": "init"}],
         "containers": [{"name": "web"}], "terminationGracePeriodSeconds": 20,
     });
-    let case =
-        Case::of(pod(spec))
-            .sandbox("s", 0, true)
-            .container("side", 0, ContainerState::Running, 0);
-    assert_eq!(case.commands(), [start_of("init", 0)]);
+    let case = PlanFixture::with_pod(pod(spec))
+        .with_sandbox("s", 0, true)
+        .with_container("side", 0, ContainerState::Running, 0);
+    assert_eq!(case.commands(), [start_command("init", 0)]);
     let mut case = case
-        .container("init", 0, ContainerState::Exited, 0)
-        .container("web", 0, ContainerState::Running, 0);
+        .with_container("init", 0, ContainerState::Exited, 0)
+        .with_container("web", 0, ContainerState::Running, 0);
     assert_eq!(case.commands(), []);
     case.pod.metadata.deletion_timestamp = Some("now".into());
-    case.state.worker = PodWorkerState::Terminating { since: at(95) };
+    case.state.worker_state = PodWorkerState::Terminating { since: time_at(95) };
     let names = |cmds: Vec<Command>| -> Vec<(String, i64)> {
         cmds.into_iter()
             .map(|c| match c {
@@ -275,39 +271,42 @@ fn sidecars_start_first_and_stop_last() {
 
 #[test]
 fn crash_backoff_doubles_until_a_long_run_resets_it() {
-    let mut case =
-        Case::of(web())
-            .sandbox("s", 0, true)
-            .container("web", 0, ContainerState::Exited, 1);
+    let mut case = PlanFixture::with_pod(web_pod())
+        .with_sandbox("s", 0, true)
+        .with_container("web", 0, ContainerState::Exited, 1);
     assert_eq!(
         case.commands(),
-        [start_of("web", 1)],
+        [start_command("web", 1)],
         "the first restart is immediate"
     );
-    let first = CrashBackoff::next(None, at(90), at(90));
-    let second = CrashBackoff::next(Some(&first), at(95), at(95));
+    let first = CrashBackoff::next(None, time_at(90), time_at(90));
+    let second = CrashBackoff::next(Some(&first), time_at(95), time_at(95));
     assert_eq!((first.delay.as_secs(), second.delay.as_secs()), (10, 20));
-    case.state.containers.insert("web".into(), crashed(second));
+    case.state
+        .container_failures
+        .insert("web".into(), failures_with_backoff(second));
     assert_eq!(
         case.plan(),
         PodWorkerPlan {
-            wake_at: Some(at(110)),
+            wake_at: Some(time_at(110)),
             ..PodWorkerPlan::default()
         }
     );
     assert_eq!(
-        CrashBackoff::next(Some(&second), at(1000), at(1000))
+        CrashBackoff::next(Some(&second), time_at(1000), time_at(1000))
             .delay
             .as_secs(),
         10
     );
-    let worst = (0..20).fold(first, |c, _| CrashBackoff::next(Some(&c), at(90), at(90)));
+    let worst = (0..20).fold(first, |c, _| {
+        CrashBackoff::next(Some(&c), time_at(90), time_at(90))
+    });
     assert_eq!(worst.delay.as_secs(), 300);
 }
 
 #[test]
 fn restart_policies_decide_which_containers_are_restarted() {
-    for (policy, code, again) in [
+    for (policy, code, is_restarted) in [
         ("Always", 0, true),
         ("OnFailure", 0, false),
         ("OnFailure", 1, true),
@@ -315,28 +314,24 @@ fn restart_policies_decide_which_containers_are_restarted() {
     ] {
         let spec =
             json!({"restartPolicy": policy, "containers": [{"name": "web"}, {"name": "other"}]});
-        let case = Case::of(pod(spec)).sandbox("s", 0, true);
+        let case = PlanFixture::with_pod(pod(spec)).with_sandbox("s", 0, true);
         let case = case
-            .container("web", 0, ContainerState::Exited, code)
-            .container("other", 0, ContainerState::Running, 0);
-        assert_eq!(!case.commands().is_empty(), again, "{policy} {code}");
+            .with_container("web", 0, ContainerState::Exited, code)
+            .with_container("other", 0, ContainerState::Running, 0);
+        assert_eq!(!case.commands().is_empty(), is_restarted, "{policy} {code}");
     }
 }
 
 #[test]
 fn a_completed_pod_releases_its_network_and_volumes() {
     let spec = json!({"restartPolicy": "Never", "containers": [{"name": "web"}]});
-    let case = Case::of(pod(spec.clone())).sandbox("s", 0, true).container(
-        "web",
-        0,
-        ContainerState::Exited,
-        0,
-    );
+    let case = PlanFixture::with_pod(pod(spec.clone()))
+        .with_sandbox("s", 0, true)
+        .with_container("web", 0, ContainerState::Exited, 0);
     assert_eq!(case.commands(), [Command::StopSandbox { id: "s".into() }]);
-    let mut case =
-        Case::of(pod(spec))
-            .sandbox("s", 0, false)
-            .container("web", 0, ContainerState::Exited, 0);
+    let mut case = PlanFixture::with_pod(pod(spec))
+        .with_sandbox("s", 0, false)
+        .with_container("web", 0, ContainerState::Exited, 0);
     let release = Command::ReleaseSandbox { id: "s".into() };
     assert_eq!(
         case.commands(),
@@ -344,23 +339,22 @@ fn a_completed_pod_releases_its_network_and_volumes() {
         "the sandbox has died"
     );
     case.state.runtime.released_sandboxes.insert("s".into());
-    case.state.resources = PodSetupState::Released;
+    case.state.setup = PodSetupState::Released;
     assert_eq!(case.commands(), []);
 }
 
 #[test]
 fn a_failed_probe_or_a_new_image_stops_the_container() {
-    let mut case =
-        Case::of(web())
-            .sandbox("s", 0, true)
-            .container("web", 0, ContainerState::Running, 0);
+    let mut case = PlanFixture::with_pod(web_pod())
+        .with_sandbox("s", 0, true)
+        .with_container("web", 0, ContainerState::Running, 0);
     let failed = Some(("liveness", Some(3)));
     case.probes.insert(
         "web-0".into(),
         ProbeResults {
             started: true,
             ready: true,
-            failed,
+            failed_probe: failed,
         },
     );
     assert!(
@@ -374,12 +368,11 @@ fn a_failed_probe_or_a_new_image_stops_the_container() {
         "{:?}",
         case.commands()
     );
-    case.state.operations.insert(stopping("web", 3));
+    case.state.operations.insert(stop_operation("web", 3));
     assert_eq!(case.commands(), []);
-    let mut case =
-        Case::of(web())
-            .sandbox("s", 0, true)
-            .container("web", 0, ContainerState::Running, 0);
+    let mut case = PlanFixture::with_pod(web_pod())
+        .with_sandbox("s", 0, true)
+        .with_container("web", 0, ContainerState::Running, 0);
     case.pod.spec.containers[0].image = "other".into();
     assert!(matches!(
         &case.commands()[..],
@@ -392,50 +385,50 @@ fn a_failed_probe_or_a_new_image_stops_the_container() {
 
 #[test]
 fn an_unstarted_container_is_removed_from_a_sandbox_that_is_kept() {
-    let case = Case::of(web())
-        .sandbox("old", 0, false)
-        .container("web", 0, ContainerState::Exited, 1)
-        .container("web", 1, ContainerState::Created, 0)
-        .sandbox("s", 1, true);
+    let case = PlanFixture::with_pod(web_pod())
+        .with_sandbox("old", 0, false)
+        .with_container("web", 0, ContainerState::Exited, 1)
+        .with_container("web", 1, ContainerState::Created, 0)
+        .with_sandbox("s", 1, true);
     let removal = Command::RemoveContainer { id: "web-1".into() };
     assert!(case.commands().contains(&removal));
 }
 
 #[test]
 fn a_broken_sandbox_is_replaced_and_removed() {
-    let case =
-        Case::of(web())
-            .sandbox("old", 0, false)
-            .container("web", 0, ContainerState::Running, 0);
+    let case = PlanFixture::with_pod(web_pod())
+        .with_sandbox("old", 0, false)
+        .with_container("web", 0, ContainerState::Running, 0);
     assert!(matches!(
         &case.commands()[..],
         [Command::StopContainer { .. }]
     ));
-    let case =
-        Case::of(web())
-            .sandbox("old", 0, false)
-            .container("web", 0, ContainerState::Exited, 137);
+    let case = PlanFixture::with_pod(web_pod())
+        .with_sandbox("old", 0, false)
+        .with_container("web", 0, ContainerState::Exited, 137);
     assert_eq!(case.commands(), [Command::CreateSandbox { attempt: 1 }]);
     // The old sandbox is kept as long as it holds the previous container.
     let old = || "old".to_owned();
-    let mut case = case.sandbox("s", 1, true);
+    let mut case = case.with_sandbox("s", 1, true);
     assert_eq!(
         case.commands(),
-        [Command::ReleaseSandbox { id: old() }, start_of("web", 1)]
+        [
+            Command::ReleaseSandbox { id: old() },
+            start_command("web", 1)
+        ]
     );
     case.state.runtime.released_sandboxes.insert(old());
-    let case = case.container("web", 1, ContainerState::Exited, 1);
-    assert_eq!(case.commands(), [start_of("web", 2)]);
-    let case = case.container("web", 2, ContainerState::Running, 0);
+    let case = case.with_container("web", 1, ContainerState::Exited, 1);
+    assert_eq!(case.commands(), [start_command("web", 2)]);
+    let case = case.with_container("web", 2, ContainerState::Running, 0);
     assert_eq!(case.commands(), [Command::RemoveSandbox { id: old() }]);
 }
 
 #[test]
 fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
-    let mut case =
-        Case::of(web())
-            .sandbox("s", 0, true)
-            .container("web", 0, ContainerState::Running, 0);
+    let mut case = PlanFixture::with_pod(web_pod())
+        .with_sandbox("s", 0, true)
+        .with_container("web", 0, ContainerState::Running, 0);
     case.pod.metadata.deletion_timestamp = Some("now".into());
     case.pod.metadata.deletion_grace_period_seconds = Some(5);
     assert!(matches!(
@@ -445,7 +438,7 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
             ..
         }]
     ));
-    case.state.operations.insert(stopping("web", 5));
+    case.state.operations.insert(stop_operation("web", 5));
     assert_eq!(case.commands(), []);
     case.pod.metadata.deletion_grace_period_seconds = Some(0);
     assert!(
@@ -467,7 +460,7 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
     assert_eq!(case.commands(), [Command::RemoveSandbox { id: "s".into() }]);
     case.state.runtime.observed = PodRuntimeStatus::default();
     assert_eq!(case.commands(), [Command::CleanUp]);
-    case.state.resources = PodSetupState::Removed;
+    case.state.setup = PodSetupState::Removed;
     assert_eq!(case.commands(), [Command::DeletePod]);
     case.state.is_deleted = true;
     assert_eq!(case.commands(), []);
@@ -475,10 +468,9 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
 
 #[test]
 fn without_a_pod_object_the_grace_period_comes_from_the_containers() {
-    let mut case =
-        Case::of(web())
-            .sandbox("s", 0, true)
-            .container("web", 0, ContainerState::Running, 0);
+    let mut case = PlanFixture::with_pod(web_pod())
+        .with_sandbox("s", 0, true)
+        .with_container("web", 0, ContainerState::Running, 0);
     case.state.is_deleted = true;
     assert!(matches!(
         &case.commands()[..],
@@ -491,7 +483,7 @@ fn without_a_pod_object_the_grace_period_comes_from_the_containers() {
 
 #[test]
 fn attempts_continue_from_the_restart_count_in_the_status() {
-    let mut test_pod = web();
+    let mut test_pod = web_pod();
     assert_eq!(
         next_attempt(&test_pod, &PodRuntimeStatus::default(), "web"),
         0
@@ -508,53 +500,49 @@ fn attempts_continue_from_the_restart_count_in_the_status() {
 #[test]
 fn an_ephemeral_container_is_started_once() {
     let spec = json!({"containers": [{"name": "web"}], "ephemeralContainers": [{"name": "debug"}]});
-    let case = Case::of(pod(spec.clone())).sandbox("s", 0, true).container(
-        "web",
-        0,
-        ContainerState::Running,
-        0,
-    );
-    assert_eq!(case.commands(), [start_of("debug", 0)]);
-    let case = case.container("debug", 0, ContainerState::Exited, 1);
+    let case = PlanFixture::with_pod(pod(spec.clone()))
+        .with_sandbox("s", 0, true)
+        .with_container("web", 0, ContainerState::Running, 0);
+    assert_eq!(case.commands(), [start_command("debug", 0)]);
+    let case = case.with_container("debug", 0, ContainerState::Exited, 1);
     assert_eq!(case.commands(), []);
     // The ephemeral container was removed with its sandbox, but the status still lists it.
-    let mut case =
-        Case::of(pod(spec))
-            .sandbox("s", 1, true)
-            .container("web", 1, ContainerState::Running, 0);
+    let mut case = PlanFixture::with_pod(pod(spec))
+        .with_sandbox("s", 1, true)
+        .with_container("web", 1, ContainerState::Running, 0);
     case.pod.status.ephemeral_container_statuses =
         serde_json::from_value(json!([{"name": "debug", "containerID": "x"}])).expect("read");
     assert_eq!(case.commands(), []);
 }
 
 /// A pod whose only container runs with one CPU and now requests two.
-fn resized(policy: &str) -> Case {
+fn fixture_with_resize(policy: &str) -> PlanFixture {
     let spec = |cpu: &str| {
         let resize = json!([{"resourceName": "cpu", "restartPolicy": policy}]);
         let resources = json!({"limits": {"cpu": cpu}});
         let c = json!({"name": "web", "resizePolicy": resize, "resources": resources});
         json!({"restartPolicy": "OnFailure", "containers": [c]})
     };
-    let mut c = Case::of(pod(spec("1"))).sandbox("s", 0, true);
-    c = c.container("web", 0, ContainerState::Running, 0);
+    let mut c = PlanFixture::with_pod(pod(spec("1"))).with_sandbox("s", 0, true);
+    c = c.with_container("web", 0, ContainerState::Running, 0);
     c.pod = pod(spec("2"));
     c
 }
 
 #[test]
 fn a_running_container_is_resized_in_place() {
-    let mut case = resized("NotRequired");
+    let mut case = fixture_with_resize("NotRequired");
     assert_eq!(case.commands(), [Command::Resize]);
     case.state.operations.insert(Operation::Resize);
     assert_eq!(case.commands(), []);
     case.state.operations.clear();
-    case.state.resize.failure = failure(at(130));
-    assert_eq!(case.plan().wake_at, Some(at(130)));
+    case.state.resize.failure = failure(time_at(130));
+    assert_eq!(case.plan().wake_at, Some(time_at(130)));
 }
 
 #[test]
 fn a_resize_restarts_a_container_whose_policy_requires_it() {
-    let mut case = resized("RestartContainer");
+    let mut case = fixture_with_resize("RestartContainer");
     assert!(
         matches!(
             &case.commands()[..],
@@ -571,31 +559,34 @@ fn a_resize_restarts_a_container_whose_policy_requires_it() {
     );
     // The container is restarted despite exit code 0 and without backoff, once the pod's cgroup is large enough.
     let ended = &mut case.observed().containers[0];
-    (ended.state, ended.restart) = (ContainerState::Exited, Some(RestartReason::SpecChanged));
-    let crash = CrashBackoff::next(None, at(90), at(90));
-    case.state.containers.insert("web".into(), crashed(crash));
+    (ended.state, ended.restart_reason) =
+        (ContainerState::Exited, Some(RestartReason::SpecChanged));
+    let crash = CrashBackoff::next(None, time_at(90), time_at(90));
+    case.state
+        .container_failures
+        .insert("web".into(), failures_with_backoff(crash));
     assert_eq!(case.commands(), [Command::Resize]);
     case.state.cgroup_limits = Some(pod_limits(&case.pod));
-    assert_eq!(case.commands(), [start_of("web", 1)]);
+    assert_eq!(case.commands(), [start_command("web", 1)]);
 }
 
 #[test]
 fn a_container_that_failed_its_probe_is_restarted_after_exit_code_zero() {
     let spec = json!({"restartPolicy": "OnFailure", "containers": [{"name": "web"}]});
-    let case = Case::of(pod(spec)).sandbox("s", 0, true);
-    let mut case = case.container("web", 0, ContainerState::Exited, 0);
+    let case = PlanFixture::with_pod(pod(spec)).with_sandbox("s", 0, true);
+    let mut case = case.with_container("web", 0, ContainerState::Exited, 0);
     assert!(case.plan().is_terminating());
-    case.observed().containers[0].restart = Some(RestartReason::ProbeFailed);
-    assert_eq!(case.commands(), [start_of("web", 1)]);
+    case.observed().containers[0].restart_reason = Some(RestartReason::ProbeFailed);
+    assert_eq!(case.commands(), [start_command("web", 1)]);
 }
 
 #[test]
 fn only_the_last_two_containers_of_a_name_are_kept() {
-    let case = Case::of(web()).sandbox("s", 0, true);
+    let case = PlanFixture::with_pod(web_pod()).with_sandbox("s", 0, true);
     let case = case
-        .container("web", 0, ContainerState::Exited, 1)
-        .container("web", 1, ContainerState::Exited, 1)
-        .container("web", 2, ContainerState::Running, 0);
+        .with_container("web", 0, ContainerState::Exited, 1)
+        .with_container("web", 1, ContainerState::Exited, 1)
+        .with_container("web", 2, ContainerState::Running, 0);
     assert_eq!(
         case.commands(),
         [Command::RemoveContainer { id: "web-0".into() }]

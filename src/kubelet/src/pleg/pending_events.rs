@@ -38,7 +38,7 @@ impl PendingEvents {
     }
 
     /// Drops the events whose change a relist shows. Returns the delay until the next relist if events remain.
-    pub(super) fn confirm(&mut self, listed: &ListedItems) -> Option<Duration> {
+    pub(super) fn observe_relist(&mut self, listed: &ListedItems) -> Option<Duration> {
         self.0.retain(|id, e| {
             e.relists += 1;
             let phase = listed.get(id).map(|s| s.phase);
@@ -96,19 +96,19 @@ mod tests {
         ];
         for (change, before, after) in all {
             let mut pending = PendingEvents::default();
-            assert_eq!(pending.confirm(&before), None);
+            assert_eq!(pending.observe_relist(&before), None);
             pending.add(RuntimeEvent {
                 id: "c".into(),
                 change,
             });
             let delays = [
-                pending.confirm(&before),
-                pending.confirm(&before),
-                pending.confirm(&before),
+                pending.observe_relist(&before),
+                pending.observe_relist(&before),
+                pending.observe_relist(&before),
             ];
             let ms = |n| Some(Duration::from_millis(n));
             assert_eq!(delays, [ms(5), ms(10), ms(20)], "{change:?}");
-            assert_eq!(pending.confirm(&after), None, "{change:?}");
+            assert_eq!(pending.observe_relist(&after), None, "{change:?}");
         }
     }
 
@@ -119,9 +119,10 @@ mod tests {
             id: "c".into(),
             change: Change::Started,
         });
-        let delays: Vec<Duration> = std::iter::from_fn(|| pending.confirm(&ListedItems::new()))
-            .take(100)
-            .collect();
+        let delays: Vec<Duration> =
+            std::iter::from_fn(|| pending.observe_relist(&ListedItems::new()))
+                .take(100)
+                .collect();
         assert_eq!(delays.len() + 1, RELISTS_MAX as usize);
         assert_eq!(delays.last(), Some(&RELIST_DELAY_MAX));
     }

@@ -30,7 +30,7 @@ impl NodePods {
     }
 
     /// The mirror pod of this name.
-    pub(crate) fn mirror(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
+    pub(crate) fn mirror_pod(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
         let found = self.assigned.get(namespace, name);
         found.filter(|p| p.is_mirror())
     }

@@ -134,7 +134,7 @@ impl Qos {
 }
 
 /// The parent cgroup of all pods, such as `/kubepods`.
-pub fn pods_cgroup(cgroup_root: &str) -> String {
+pub fn kubepods_cgroup(cgroup_root: &str) -> String {
     format!("{}/kubepods", cgroup_root.trim_end_matches('/'))
 }
 
@@ -142,7 +142,7 @@ pub fn pods_cgroup(cgroup_root: &str) -> String {
 pub fn pod_cgroup(cgroup_root: &str, pod: &Pod) -> String {
     format!(
         "{}{}/pod{}",
-        pods_cgroup(cgroup_root),
+        kubepods_cgroup(cgroup_root),
         Qos::of(pod).cgroup(),
         pod.metadata.uid
     )
@@ -151,7 +151,7 @@ pub fn pod_cgroup(cgroup_root: &str, pod: &Pod) -> String {
 /// The control groups that a pod of this uid can have, one for each QoS class.
 pub fn pod_cgroup_candidates(cgroup_root: &str, uid: &str) -> [String; 3] {
     [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort]
-        .map(|q| format!("{}{}/pod{uid}", pods_cgroup(cgroup_root), q.cgroup()))
+        .map(|q| format!("{}{}/pod{uid}", kubepods_cgroup(cgroup_root), q.cgroup()))
 }
 
 /// CPU shares for a CPU request.
@@ -160,16 +160,19 @@ pub fn milli_cpu_to_shares(millis: i64) -> i64 {
 }
 
 /// The CPU quota in µs for each period of 100 ms.
-pub fn quota_of_millis(millis: i64) -> i64 {
+pub fn milli_cpu_to_quota(millis: i64) -> i64 {
     (millis * CPU_PERIOD_US / 1000).max(CPU_QUOTA_US_MIN)
 }
 
 /// A resource's sum over a pod: the highest sum of containers that run at the same time.
-pub(crate) fn aggregate_over_containers(pod: &Pod, of: impl Fn(&Container) -> Option<i64>) -> i64 {
-    let main: i64 = pod.spec.containers.iter().filter_map(&of).sum();
+pub(crate) fn aggregate_over_containers(
+    pod: &Pod,
+    amount_of: impl Fn(&Container) -> Option<i64>,
+) -> i64 {
+    let main: i64 = pod.spec.containers.iter().filter_map(&amount_of).sum();
     let (mut sidecars, mut peak) = (0, 0);
     for c in &pod.spec.init_containers {
-        let n = of(c).unwrap_or(0);
+        let n = amount_of(c).unwrap_or(0);
         if c.is_sidecar() {
             sidecars += n;
             peak = peak.max(sidecars);
@@ -245,7 +248,7 @@ fn pod_limit(pod: &Pod, resource: &str, amount: fn(Quantity) -> i64) -> Option<i
 /// The limits of a pod's control group.
 pub fn pod_limits(pod: &Pod) -> CgroupLimits {
     let positive = |n: i64| u64::try_from(n).ok();
-    let quota = pod_limit(pod, "cpu", Quantity::millis).map(quota_of_millis);
+    let quota = pod_limit(pod, "cpu", Quantity::millis).map(milli_cpu_to_quota);
     CgroupLimits {
         cpu_shares: positive(milli_cpu_to_shares(cpu_request_millis(pod))),
         cpu_quota_us: quota.and_then(positive),
@@ -295,7 +298,7 @@ pub fn container_resources(
         .map(Quantity::millis)
         .or(limit)
         .unwrap_or(0);
-    let quota = limit.map_or(0, quota_of_millis);
+    let quota = limit.map_or(0, milli_cpu_to_quota);
     cri::LinuxContainerResources {
         cpu_shares: milli_cpu_to_shares(request),
         cpu_quota: quota,
@@ -311,7 +314,7 @@ pub fn sandbox_resources(
     pod: &Pod,
 ) -> (cri::LinuxContainerResources, cri::LinuxContainerResources) {
     let resources = |request: Option<i64>, limit: Option<i64>, memory: Option<i64>| {
-        let quota = limit.map_or(0, quota_of_millis);
+        let quota = limit.map_or(0, milli_cpu_to_quota);
         cri::LinuxContainerResources {
             cpu_shares: request.or(limit).map_or(0, milli_cpu_to_shares),
             cpu_quota: quota,
@@ -388,23 +391,26 @@ mod tests {
 
     #[test]
     fn qos_class_and_control_group_follow_from_requests_and_limits() {
-        let best = pod(json!([{"name": "a"}]), json!([]));
+        let best_effort = pod(json!([{"name": "a"}]), json!([]));
         let both = json!({"cpu": "1", "memory": "1Gi"});
         let guaranteed = pod(
             json!([{"name": "a", "resources": {"limits": both}}]),
             json!([]),
         );
-        let burst = pod(
+        let burstable = pod(
             json!([{"name": "a", "resources": {"requests": {"cpu": 1}}}]),
             json!([]),
         );
         assert_eq!(
-            [&best, &guaranteed, &burst].map(Qos::of),
+            [&best_effort, &guaranteed, &burstable].map(Qos::of),
             [Qos::BestEffort, Qos::Guaranteed, Qos::Burstable]
         );
-        assert_eq!(pod_cgroup("/x/", &best), "/x/kubepods/besteffort/podu");
+        assert_eq!(
+            pod_cgroup("/x/", &best_effort),
+            "/x/kubepods/besteffort/podu"
+        );
         assert_eq!(pod_cgroup("", &guaranteed), "/kubepods/podu");
-        assert!(pod_cgroup_candidates("", "u").contains(&pod_cgroup("", &burst)));
+        assert!(pod_cgroup_candidates("", "u").contains(&pod_cgroup("", &burstable)));
     }
 
     #[test]

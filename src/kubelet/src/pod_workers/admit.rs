@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use parking_lot::Mutex;
 
 use super::PodWorkers;
@@ -44,7 +44,7 @@ impl PodWorkers {
             }
         };
         if fits {
-            state.lock().misplacement = None;
+            state.lock().placement_rejection = None;
             return true;
         }
         // A rejection is final, and the cache can be older than the Node that the scheduler has seen.
@@ -55,14 +55,14 @@ impl PodWorkers {
             Ok(Err(e)) => {
                 tracing::debug!(
                     pod = pod.key(),
-                    error = chain(&e),
+                    error = error_chain(&e),
                     "cannot read the Node to admit a pod"
                 );
                 return false;
             }
             Err(_) => return false,
         };
-        state.lock().misplacement = node.rejection(pod);
+        state.lock().placement_rejection = node.rejection(pod);
         true
     }
 
@@ -73,7 +73,7 @@ impl PodWorkers {
             return;
         }
         state.is_admission_decided = true;
-        let misplacement = state.misplacement.take();
+        let misplacement = state.placement_rejection.take();
         if is_past_admission(state, pod) {
             // The pod was admitted before the kubelet restarted, and its eviction, preemption or termination for a shutdown may have begun.
             let reason = pod.status.reason.as_deref();
@@ -122,7 +122,9 @@ impl PodWorkers {
     pub(super) fn reject(&self, state: &mut PodState, pod: &Pod, why: StatusReason) {
         let StatusReason { reason, message } = why;
         let status_message = format!("Pod was rejected: {message}");
-        self.0.recorder.warning(events::pod(pod), &reason, message);
+        self.0
+            .recorder
+            .warning(events::pod_ref(pod), &reason, message);
         state.failure.get_or_insert(StatusReason {
             reason,
             message: status_message,
@@ -143,17 +145,21 @@ mod tests {
         let node = |zone: &str| json!({"metadata": {"name": "node1", "labels": {"zone": zone}}});
         let api = FakeApi::default();
         api.put(known::nodes(), node("a"));
-        let kubelet = TestKubelet::start_on(api, |_| {});
+        let kubelet = TestKubelet::start_with_api(api, |_| {});
         let cache = &kubelet.workers.0.node;
         cache.wait_for_sync().await;
         cache.insert(serde_json::from_value(node("stale")).expect("a node"));
         for zone in ["a", "b"] {
             kubelet.put_pod(zone, json!({"nodeSelector": {"zone": zone}}), &json!({}));
         }
-        kubelet.wait("a", "ran", |s| s["phase"] == "Running").await;
+        kubelet
+            .wait_for_status("a", "ran", |s| s["phase"] == "Running")
+            .await;
         let is_rejected =
             |s: &serde_json::Value| s["phase"] == "Failed" && s["reason"] == "NodeAffinity";
-        kubelet.wait("b", "was rejected", is_rejected).await;
-        assert_eq!(kubelet.runtime.configs().len(), 1);
+        kubelet
+            .wait_for_status("b", "was rejected", is_rejected)
+            .await;
+        assert_eq!(kubelet.runtime.container_configs().len(), 1);
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use parking_lot::Mutex;
 
 use super::PodWorkers;
@@ -49,7 +49,7 @@ impl PodWorkers {
                     round,
                     sandbox_id,
                 };
-                self.start(state, pod, &name, planned).await;
+                self.start_container(state, pod, &name, planned).await;
             }
             Command::StopContainer {
                 id,
@@ -60,9 +60,12 @@ impl PodWorkers {
             } => {
                 if let Some(reason) = restart {
                     let mut locked_state = state.lock();
-                    locked_state.runtime.restarts.insert(id.clone(), reason);
+                    locked_state
+                        .runtime
+                        .restart_reasons
+                        .insert(id.clone(), reason);
                 }
-                self.stop(state, pod, &name, &id, grace_seconds, &message)
+                self.stop_container(state, pod, &name, &id, grace_seconds, &message)
                     .await;
             }
             Command::RemoveContainer { id } => self.remove_container(id).await,
@@ -74,7 +77,7 @@ impl PodWorkers {
     }
 
     /// Records the result of a pod-level step.
-    fn finish_pod_step<T, E>(
+    fn record_pod_operation_result<T, E>(
         &self,
         state: &Mutex<PodState>,
         result: &Result<T, E>,
@@ -95,7 +98,7 @@ impl PodWorkers {
     async fn remove_container(&self, container_id: String) {
         let request = cri::RemoveContainerRequest { container_id };
         if let Err(e) = self.0.runtime.remove_container(request).await {
-            tracing::warn!(error = chain(&e), "cannot remove an exited container");
+            tracing::warn!(error = error_chain(&e), "cannot remove an exited container");
             // The end of the operation triggers the next attempt.
             tokio::time::sleep(super::RUNTIME_RETRY_DELAY).await;
         }
@@ -105,7 +108,7 @@ impl PodWorkers {
 /// Logs a failed call that is retried.
 fn log_retry(pod: &Pod, operation: &str, result: &Result<(), RuntimeError>) {
     if let Err(e) = result {
-        let (pod, error) = (pod.key(), chain(e));
+        let (pod, error) = (pod.key(), error_chain(e));
         tracing::warn!(pod, error, "cannot {operation}, will retry");
     }
 }

@@ -32,7 +32,7 @@ enum MirrorStep {
     Nothing,
     Create,
     Delete,
-    ShowStatus,
+    CopyStatus,
 }
 
 /// Decides the next action. `uid` is the UID of the running static pod, if any.
@@ -46,7 +46,7 @@ fn next_step(uid: Option<&str>, mirror: Option<&Pod>) -> MirrorStep {
         .get(MIRROR_POD_ANNOTATION)
         .map(String::as_str);
     if uid.is_some() && mirrored_uid == uid && !metadata.is_deleting() {
-        MirrorStep::ShowStatus
+        MirrorStep::CopyStatus
     } else {
         MirrorStep::Delete
     }
@@ -54,9 +54,9 @@ fn next_step(uid: Option<&str>, mirror: Option<&Pod>) -> MirrorStep {
 
 /// Whether the mirror pod's status still matches the static pod's, meaning that no other component has changed it.
 fn is_unchanged(mirror: &PodStatus, status: &PodStatus) -> bool {
-    let is_mirrored = |wanted: &Condition| {
+    let is_mirrored = |condition: &Condition| {
         let mut all = mirror.conditions.iter();
-        all.any(|c| c.kind == wanted.kind && c.status == wanted.status)
+        all.any(|c| c.kind == condition.kind && c.status == condition.status)
     };
     mirror.phase == status.phase && status.conditions.iter().all(is_mirrored)
 }
@@ -69,16 +69,16 @@ struct NodeView {
 impl MirrorPods {
     /// Starts the reconciler.
     pub(super) fn run(self) {
-        let (tasks, queue) = (self.0.0.tasks.clone(), self.0.0.mirrors.clone());
+        let (tasks, queue) = (self.0.0.tasks.clone(), self.0.0.mirror_pod_queue.clone());
         kontiki_reconcile::run(&tasks, &queue, WORKERS, Arc::new(self));
     }
 
     /// The static pod that runs under this name, and its manifest.
-    fn running(&self, key: &PodKey) -> Option<Arc<StaticPod>> {
+    fn running_static_pod(&self, key: &PodKey) -> Option<Arc<StaticPod>> {
         let inner = &self.0.0;
         let running = inner.pods.running_static_pods.get(&key.0, &key.1)?;
-        let wanted = inner.static_pods.wanted.lock();
-        let manifest = wanted.get(key)?;
+        let manifests = inner.static_pods.desired_pods.lock();
+        let manifest = manifests.get(key)?;
         (manifest.uid() == running.metadata.uid).then(|| manifest.clone())
     }
 
@@ -173,19 +173,20 @@ impl Reconciler<PodKey> for MirrorPods {
         let inner = &self.0.0;
         inner.static_pods.wait_for_manifests().await;
         inner.pods.assigned.wait_for_sync().await;
-        let running = self.running(key);
+        let running = self.running_static_pod(key);
         let is_expected = || {
-            inner.static_pods.wanted.lock().contains_key(key) || inner.states.is_terminating(key)
+            inner.static_pods.desired_pods.lock().contains_key(key)
+                || inner.states.is_terminating(key)
         };
         if running.is_none() && is_expected() {
             // The key is queued again when the static pod starts or terminates.
             return Ok(Action::AwaitChange);
         }
-        let mirror = inner.pods.mirror(&key.0, &key.1);
+        let mirror = inner.pods.mirror_pod(&key.0, &key.1);
         let uid = running.as_ref().map(|r| r.uid());
         match (next_step(uid, mirror.as_deref()), running, mirror) {
             (MirrorStep::Create, Some(pod), _) => self.create(&pod).await,
-            (MirrorStep::ShowStatus, Some(pod), Some(mirror)) => {
+            (MirrorStep::CopyStatus, Some(pod), Some(mirror)) => {
                 self.copy_status(key, pod.uid(), &mirror).await
             }
             (MirrorStep::Delete, _, Some(mirror)) => {

@@ -24,25 +24,25 @@ impl PodWorkers {
         let is_terminating = state.is_deleted || pod.metadata.is_deleting();
         if is_terminating || state.failure.is_some() || pod.is_terminal() {
             state.resize = ResizeState::default();
-            return inner.allocations.admitted(pod);
+            return inner.allocations.with_allocated_resources(pod);
         }
-        let allocated = inner.allocations.admitted(pod);
+        let allocated = inner.allocations.with_allocated_resources(pod);
         let reject = |others: &[Arc<Pod>]| {
             let swap_rejection = self.swap_policy().resize_rejection(&allocated, pod);
             swap_rejection
-                .or_else(|| inner.assignments.resize_rejection(&allocated, pod))
+                .or_else(|| inner.resource_manager.resize_rejection(&allocated, pod))
                 .or_else(|| admission::resize_rejection(pod, others, &inner.config, &inner.machine))
         };
         match inner.allocations.resize(pod, || inner.pods.list(), reject) {
             ResizeOutcome::Unchanged => {
                 state.resize.pending = None;
-                inner.allocations.admitted(pod)
+                inner.allocations.with_allocated_resources(pod)
             }
             ResizeOutcome::Granted => {
                 let message = format!("Pod resize started: {}", summary(pod, None));
                 inner
                     .recorder
-                    .normal(events::pod(pod), "ResizeStarted", message);
+                    .normal(events::pod_ref(pod), "ResizeStarted", message);
                 state.resize = ResizeState {
                     started_generation: Some(pod.metadata.generation),
                     ..ResizeState::default()
@@ -55,10 +55,12 @@ impl PodWorkers {
                     let details = summary(pod, Some(&why.message));
                     let message = format!("Pod resize {}: {details}", why.reason);
                     let event = format!("Resize{}", why.reason);
-                    inner.recorder.warning(events::pod(pod), &event, message);
+                    inner
+                        .recorder
+                        .warning(events::pod_ref(pod), &event, message);
                 }
                 state.resize.pending = Some(why);
-                inner.allocations.admitted(pod)
+                inner.allocations.with_allocated_resources(pod)
             }
         }
     }
@@ -86,7 +88,7 @@ impl PodWorkers {
         }
         if state.resize.started_generation.take().is_some() {
             let message = format!("Pod resize completed: {}", summary(pod, None));
-            let pod_ref = events::pod(pod);
+            let pod_ref = events::pod_ref(pod);
             self.0.recorder.normal(pod_ref, "ResizeCompleted", message);
         }
         None

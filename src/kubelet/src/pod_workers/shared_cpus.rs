@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 
 use super::PodWorkers;
 use crate::cri::v1 as cri;
@@ -14,7 +14,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 impl PodWorkers {
     /// Starts updating cpusets, if the node has the static CPU policy.
     pub(super) fn start_cpuset_reconciler(&self) {
-        if self.0.assignments.cpus.is_none() {
+        if self.0.resource_manager.cpu_manager.is_none() {
             return;
         }
         let (workers, token) = (self.clone(), self.0.tasks.token().clone());
@@ -27,26 +27,29 @@ impl PodWorkers {
     }
 
     async fn watch_shared_cpus(&self) {
-        let mut changes = self.0.assignments.subscribe();
+        let mut changes = self.0.resource_manager.subscribe();
         // The cpuset that was last set for each container, by container ID.
-        let mut moved: HashMap<String, String> = HashMap::new();
+        let mut applied_cpusets: HashMap<String, String> = HashMap::new();
         loop {
             self.release_terminated_pods();
-            moved = self.move_containers(&moved).await;
+            applied_cpusets = self.update_cpusets(&applied_cpusets).await;
             // Waits for a change or for the interval, whichever comes first.
             let _ = tokio::time::timeout(CHECK_INTERVAL, changes.changed()).await;
         }
     }
 
     /// Updates the containers whose cpuset should differ from the entry in `applied_cpusets`. Returns the cpusets of all containers.
-    async fn move_containers(&self, moved: &HashMap<String, String>) -> HashMap<String, String> {
+    async fn update_cpusets(
+        &self,
+        applied_cpusets: &HashMap<String, String>,
+    ) -> HashMap<String, String> {
         let mut cpusets = HashMap::new();
         for active in self.active_pods() {
-            for container in active.observed.running() {
+            for container in active.observed.running_containers() {
                 let uid = &active.pod.metadata.uid;
-                let (cpuset, is_shared) = self.0.assignments.cpus_of(uid, &container.name);
+                let (cpuset, is_shared) = self.0.resource_manager.cpus_of(uid, &container.name);
                 let id = &container.id;
-                if !is_shared || moved.get(id) == Some(&cpuset) {
+                if !is_shared || applied_cpusets.get(id) == Some(&cpuset) {
                     cpusets.insert(id.clone(), cpuset);
                     continue;
                 }
@@ -63,7 +66,7 @@ impl PodWorkers {
                         cpusets.insert(id.clone(), cpuset);
                     }
                     Err(e) => {
-                        let (pod, error) = (active.pod.key(), chain(&e));
+                        let (pod, error) = (active.pod.key(), error_chain(&e));
                         tracing::warn!(pod, error, "cannot change the CPUs of a container");
                     }
                 }

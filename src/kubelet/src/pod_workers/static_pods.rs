@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_reconcile::ObjectRef;
 use rustix::fs::inotify::WatchFlags;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::PodWorkers;
-use crate::dir_changes::DirWatcher;
+use crate::dir_watcher::DirWatcher;
 use crate::pod::{Pod, PodStatus};
 use crate::pod_state::SharedPodState;
 use crate::static_pods::{ManifestFiles, PodKey, key_of};
@@ -26,7 +26,7 @@ impl PodWorkers {
     pub(super) fn run_static_pods(&self) {
         let inner = &self.0;
         let Some(dir) = inner.config.static_pods_path.clone() else {
-            let start = &inner.static_pods.start;
+            let start = &inner.static_pods.start_progress;
             return start.send_modify(|s| s.has_read_manifests = true);
         };
         let (workers, token) = (self.clone(), inner.tasks.token().clone());
@@ -72,7 +72,7 @@ impl PodWorkers {
         let (files, invalid) = match read.await {
             Ok(read) => read,
             Err(e) => {
-                tracing::error!(dir = %dir.display(), error = chain(&e), "cannot read static pods");
+                tracing::error!(dir = %dir.display(), error = error_chain(&e), "cannot read static pods");
                 return ManifestFiles::default();
             }
         };
@@ -89,7 +89,7 @@ impl PodWorkers {
                 }
             }
             Err(e) => {
-                tracing::error!(dir = %dir.display(), error = chain(&e), "cannot read static pods");
+                tracing::error!(dir = %dir.display(), error = error_chain(&e), "cannot read static pods");
             }
         }
         self.update_static_pods(&files);
@@ -102,9 +102,9 @@ impl PodWorkers {
         let new = files.pods();
         let has_static_pods = !new.is_empty();
         let mut keys: BTreeSet<PodKey> = new.keys().cloned().collect();
-        let old = std::mem::replace(&mut *static_pods.wanted.lock(), new);
+        let old = std::mem::replace(&mut *static_pods.desired_pods.lock(), new);
         keys.extend(old.into_keys());
-        static_pods.start.send_modify(|s| {
+        static_pods.start_progress.send_modify(|s| {
             s.has_read_manifests = true;
             s.has_static_pods |= has_static_pods;
         });
@@ -116,7 +116,7 @@ impl PodWorkers {
     /// Starts all static pods, once the pods from before the kubelet's restart are known.
     pub(super) fn start_static_pods(&self) {
         let static_pods = &self.0.static_pods;
-        let is_first = static_pods.start.send_if_modified(|s| {
+        let is_first = static_pods.start_progress.send_if_modified(|s| {
             let is_first = !s.has_listed_runtime_pods;
             s.has_listed_runtime_pods = true;
             is_first
@@ -124,7 +124,7 @@ impl PodWorkers {
         if !is_first {
             return;
         }
-        let keys: Vec<PodKey> = static_pods.wanted.lock().keys().cloned().collect();
+        let keys: Vec<PodKey> = static_pods.desired_pods.lock().keys().cloned().collect();
         for key in keys {
             self.update_static_pod(&key);
         }
@@ -135,16 +135,20 @@ impl PodWorkers {
     pub(super) fn update_static_pod(&self, key: &PodKey) {
         let inner = &self.0;
         let (namespace, name) = (&*key.0, &*key.1);
-        let wanted = inner.static_pods.wanted.lock();
-        let manifest = wanted.get(key);
+        let desired = inner.static_pods.desired_pods.lock();
+        let manifest = desired.get(key);
         let running = inner.pods.running_static_pods.get(namespace, name);
         match (&running, manifest) {
-            (None, None) if inner.pods.mirror(namespace, name).is_none() => return,
+            (None, None) if inner.pods.mirror_pod(namespace, name).is_none() => return,
             (Some(running), _) if manifest.is_none_or(|m| m.uid() != running.metadata.uid) => {
                 inner.pods.running_static_pods.remove(namespace, name);
             }
             (None, Some(manifest))
-                if inner.static_pods.start.borrow().has_listed_runtime_pods
+                if inner
+                    .static_pods
+                    .start_progress
+                    .borrow()
+                    .has_listed_runtime_pods
                     && !inner.states.is_terminating(key) =>
             {
                 inner
@@ -154,8 +158,8 @@ impl PodWorkers {
             }
             _ => {}
         }
-        drop(wanted);
-        inner.mirrors.add(key.clone());
+        drop(desired);
+        inner.mirror_pod_queue.add(key.clone());
     }
 
     /// Stores the status of a static pod, which is then copied to its mirror pod.
@@ -170,7 +174,7 @@ impl PodWorkers {
             locked_state.status.written = Some(status);
         }
         let key = key_of(&pod.metadata);
-        let wanted = inner.static_pods.wanted.lock();
+        let desired = inner.static_pods.desired_pods.lock();
         let Some(current) = inner.pods.running_static_pods.get(&key.0, &key.1) else {
             return;
         };
@@ -183,8 +187,8 @@ impl PodWorkers {
             status: new,
             ..Pod::clone(&current)
         });
-        drop(wanted);
-        inner.mirrors.add(key);
+        drop(desired);
+        inner.mirror_pod_queue.add(key);
     }
 }
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_base::{Backoff, chain};
+use kontiki_base::{Backoff, error_chain};
 use kontiki_reconcile::{CallError, Client, PatchKind};
 use serde_json::{Value, json};
 
 use super::PodWorkers;
-use crate::crash_backoff::{CrashBackoff, after};
+use crate::crash_backoff::{CrashBackoff, saturating_add};
 use crate::events;
 use crate::images::is_pull_failure;
 use crate::pod::Pod;
@@ -28,15 +28,17 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 impl PodWorkers {
     /// Changes the reason of containers that wait for the next image pull to `ImagePullBackOff`.
     pub(super) fn back_off_image_pulls(&self, state: &mut PodState, pod: &Pod, now: Timestamp) {
-        for (name, c) in &mut state.containers {
-            let Some(start) = &mut c.start else { continue };
-            let is_waiting = after(start.failure.at, ERR_IMAGE_PULL_SHOWN_FOR) <= now
+        for (name, c) in &mut state.container_failures {
+            let Some(start) = &mut c.start_failure else {
+                continue;
+            };
+            let is_waiting = saturating_add(start.failure.at, ERR_IMAGE_PULL_SHOWN_FOR) <= now
                 && start.failure.retry_at > now;
             let Some(image) = &start.image else { continue };
             if !is_waiting || !is_pull_failure(&start.reason.reason) {
                 continue;
             }
-            let object_ref = || events::container(pod, name);
+            let object_ref = || events::container_ref(pod, name);
             let recorder = &self.0.recorder;
             let message = format!("Back-off pulling image \"{image}\"");
             recorder.normal(object_ref(), "BackOff", message.clone());
@@ -60,11 +62,11 @@ impl PodWorkers {
         now: Timestamp,
     ) -> HashMap<String, Timestamp> {
         let mut out = HashMap::new();
-        if state.worker != PodWorkerState::Sync {
+        if state.worker_state != PodWorkerState::Sync {
             return out;
         }
         for c in pod.all_containers() {
-            let latest = state.runtime.observed.latest(&c.name);
+            let latest = state.runtime.observed.latest_container(&c.name);
             let Some(exited) = latest.filter(|l| {
                 l.state == ContainerState::Exited
                     && l.has_crashed()
@@ -80,7 +82,7 @@ impl PodWorkers {
                 continue;
             }
             let id = Some(exited.id.clone());
-            let failures = state.containers.entry(c.name.clone()).or_default();
+            let failures = state.container_failures.entry(c.name.clone()).or_default();
             if failures.backoff_recorded_for != id {
                 failures.backoff_recorded_for = id;
                 let metadata = &pod.metadata;
@@ -88,7 +90,7 @@ impl PodWorkers {
                     "Back-off restarting failed container {} in pod {}_{}({})",
                     c.name, metadata.name, metadata.namespace, metadata.uid
                 );
-                let object_ref = events::container(pod, &c.name);
+                let object_ref = events::container_ref(pod, &c.name);
                 self.0.recorder.warning(object_ref, "BackOff", message);
             }
             out.insert(c.name.clone(), restart_at);
@@ -144,7 +146,7 @@ impl PodWorkers {
                         delay = backoff.next_delay();
                         // After these two errors, the watch is about to report the change or the deletion of the pod.
                         if !e.is_conflict() && !e.is_not_found() {
-                            let error = chain(e);
+                            let error = error_chain(e);
                             tracing::warn!(pod = pod.key(), error, "cannot write a pod's status");
                         }
                     }

@@ -11,12 +11,12 @@ use crate::testing::kubelet::TestKubelet;
 mod lifecycle;
 
 #[tokio::test]
-async fn an_exit_is_reported_although_its_event_precedes_the_list() {
+async fn an_exit_is_reported_although_the_runtime_lists_it_only_after_its_event() {
     let kubelet = TestKubelet::start();
     let exits = json!({"command": ["exit", "0"]});
     kubelet.put_pod("p", json!({"restartPolicy": "Never"}), &exits);
     kubelet
-        .wait("p", "succeeded", |s| s["phase"] == "Succeeded")
+        .wait_for_status("p", "succeeded", |s| s["phase"] == "Succeeded")
         .await;
 }
 
@@ -27,7 +27,7 @@ async fn a_crashing_container_with_a_post_start_hook_backs_off() {
     let crashes = json!({"command": ["exit", "1"], "lifecycle": hook});
     kubelet.put_pod("p", json!({}), &crashes);
     kubelet
-        .wait("p", "backed off", |s| {
+        .wait_for_status("p", "backed off", |s| {
             s["containerStatuses"][0]["state"]["waiting"]["reason"] == "CrashLoopBackOff"
         })
         .await;
@@ -38,7 +38,7 @@ async fn a_container_that_cannot_be_started_backs_off() {
     let kubelet = TestKubelet::start();
     kubelet.put_pod("p", json!({}), &json!({"command": ["exit", "never"]}));
     kubelet
-        .wait("p", "backed off", |s| {
+        .wait_for_status("p", "backed off", |s| {
             s["containerStatuses"][0]["state"]["waiting"]["reason"] == "CrashLoopBackOff"
         })
         .await;
@@ -54,7 +54,7 @@ async fn probes_of_a_pod_in_the_host_network_use_the_nodes_address() {
     let probe = json!({"readinessProbe": {"tcpSocket": {"port": number}, "periodSeconds": 1}});
     kubelet.put_pod("p", json!({"hostNetwork": true}), &probe);
     kubelet
-        .wait("p", "became ready", |s| {
+        .wait_for_status("p", "became ready", |s| {
             s["containerStatuses"][0]["ready"] == true && s["podIP"] == "127.0.0.1"
         })
         .await;
@@ -64,7 +64,9 @@ async fn probes_of_a_pod_in_the_host_network_use_the_nodes_address() {
 async fn the_state_of_a_deleted_pod_is_removed() {
     let kubelet = TestKubelet::start();
     let uid = kubelet.put_pod("p", json!({"terminationGracePeriodSeconds": 1}), &json!({}));
-    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    kubelet
+        .wait_for_status("p", "ran", |s| s["phase"] == "Running")
+        .await;
     let inner = &kubelet.workers.0;
     let options = kontiki_reconcile::client::DeleteOptions::default();
     inner
@@ -100,32 +102,40 @@ fn resize(kubelet: &TestKubelet, name: &str, memory: &str) {
     kubelet.api.put(known::pods(), pod);
 }
 
-fn memory_of(s: &Value) -> &Value {
+fn memory_limit_in_status(s: &Value) -> &Value {
     &s["containerStatuses"][0]["resources"]["limits"]["memory"]
 }
 
 #[tokio::test]
-async fn a_running_container_is_resized_unless_it_uses_more() {
+async fn a_running_container_is_resized_unless_its_usage_exceeds_the_new_limit() {
     let kubelet = TestKubelet::start();
     let limits = json!({"resources": {"limits": {"memory": "20Mi"}}});
     kubelet.put_pod("p", json!({}), &limits);
-    kubelet.wait("p", "ran", |s| memory_of(s) == "20Mi").await;
+    kubelet
+        .wait_for_status("p", "ran", |s| memory_limit_in_status(s) == "20Mi")
+        .await;
     resize(&kubelet, "p", "30Mi");
-    kubelet.wait("p", "grew", |s| memory_of(s) == "30Mi").await;
-    assert_eq!(kubelet.runtime.updates()[0].memory_limit_in_bytes, 30 << 20);
+    kubelet
+        .wait_for_status("p", "grew", |s| memory_limit_in_status(s) == "30Mi")
+        .await;
+    assert_eq!(
+        kubelet.runtime.resource_updates()[0].memory_limit_in_bytes,
+        30 << 20
+    );
     resize(&kubelet, "p", "5Mi");
     kubelet
-        .wait("p", "was refused", |s| {
+        .wait_for_status("p", "was refused", |s| {
             let conditions = s["conditions"].to_string();
             conditions.contains("memory limit (5242880) below current usage")
-                && memory_of(s) == "30Mi"
+                && memory_limit_in_status(s) == "30Mi"
         })
         .await;
     // The request exceeds the node's capacity.
     resize(&kubelet, "p", "1Pi");
     kubelet
-        .wait("p", "was infeasible", |s| {
-            s["conditions"].to_string().contains("Infeasible") && memory_of(s) == "30Mi"
+        .wait_for_status("p", "was infeasible", |s| {
+            s["conditions"].to_string().contains("Infeasible")
+                && memory_limit_in_status(s) == "30Mi"
         })
         .await;
 }
@@ -140,15 +150,19 @@ async fn a_resize_can_restart_the_container() {
         json!({"restartPolicy": "OnFailure"}),
         &json!({"resources": limits, "resizePolicy": policy}),
     );
-    kubelet.wait("p", "ran", |s| memory_of(s) == "20Mi").await;
+    kubelet
+        .wait_for_status("p", "ran", |s| memory_limit_in_status(s) == "20Mi")
+        .await;
     resize(&kubelet, "p", "30Mi");
     kubelet
-        .wait("p", "was restarted", |s| {
+        .wait_for_status("p", "was restarted", |s| {
             let c = &s["containerStatuses"][0];
-            memory_of(s) == "30Mi" && c["restartCount"] == 1 && c["state"]["running"].is_object()
+            memory_limit_in_status(s) == "30Mi"
+                && c["restartCount"] == 1
+                && c["state"]["running"].is_object()
         })
         .await;
-    assert_eq!(kubelet.runtime.updates(), []);
+    assert_eq!(kubelet.runtime.resource_updates(), []);
 }
 
 #[tokio::test]
@@ -164,8 +178,10 @@ async fn the_runtime_class_selects_the_handler_of_the_sandbox() {
         .await;
     let class = json!({"metadata": {"name": "vm"}, "handler": "kata"});
     kubelet.api.put(runtime_class::resource(), class);
-    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
-    assert_eq!(kubelet.runtime.handlers(), ["kata"]);
+    kubelet
+        .wait_for_status("p", "ran", |s| s["phase"] == "Running")
+        .await;
+    assert_eq!(kubelet.runtime.sandbox_runtime_handlers(), ["kata"]);
 }
 
 #[tokio::test]
@@ -174,14 +190,16 @@ async fn an_image_volume_is_mounted_until_the_pod_ends() {
     let volume = json!({"name": "v", "image": {"reference": "example/data:1"}});
     let mounts = json!({"volumeMounts": [{"name": "v", "mountPath": "/data"}]});
     kubelet.put_pod("p", json!({"volumes": [volume]}), &mounts);
-    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
-    let configs = kubelet.runtime.configs();
+    kubelet
+        .wait_for_status("p", "ran", |s| s["phase"] == "Running")
+        .await;
+    let configs = kubelet.runtime.container_configs();
     let mount = configs[0]
         .mounts
         .iter()
         .find(|m| m.container_path == "/data");
     assert!(mount.expect("mounted").readonly);
-    assert_eq!(kubelet.runtime.views(), 1);
+    assert_eq!(kubelet.runtime.image_view_count(), 1);
     let options = kontiki_reconcile::client::DeleteOptions::default();
     let client = &kubelet.workers.0.client;
     client
@@ -192,7 +210,7 @@ async fn an_image_volume_is_mounted_until_the_pod_ends() {
         .api
         .wait_for(known::pods(), "was removed", <[_]>::is_empty)
         .await;
-    assert_eq!(kubelet.runtime.views(), 0);
+    assert_eq!(kubelet.runtime.image_view_count(), 0);
 }
 
 #[tokio::test]
@@ -206,7 +224,7 @@ async fn a_changed_annotation_retries_failed_starts() {
     let volumes = json!([{"name": "v", "emptyDir": {}}]);
     kubelet.put_pod("p", json!({"volumes": volumes}), &container);
     kubelet
-        .wait("p", "was refused", |s| {
+        .wait_for_status("p", "was refused", |s| {
             s["containerStatuses"][0]["state"]["waiting"]["reason"] == "CreateContainerConfigError"
         })
         .await;
@@ -216,7 +234,9 @@ async fn a_changed_annotation_retries_failed_starts() {
         .expect("there");
     pod["metadata"]["annotations"] = json!({"path": "a"});
     kubelet.api.put(known::pods(), pod);
-    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    kubelet
+        .wait_for_status("p", "ran", |s| s["phase"] == "Running")
+        .await;
 }
 
 #[tokio::test]
@@ -227,10 +247,10 @@ async fn the_policy_and_the_rules_of_a_container_override_the_policy_of_its_pod(
     kubelet.put_pod("ends", json!({"restartPolicy": "Always"}), &exits("1"));
     kubelet.put_pod("retries", json!({"restartPolicy": "Never"}), &exits("42"));
     kubelet
-        .wait("ends", "failed", |s| s["phase"] == "Failed")
+        .wait_for_status("ends", "failed", |s| s["phase"] == "Failed")
         .await;
     kubelet
-        .wait("retries", "was restarted", |s| {
+        .wait_for_status("retries", "was restarted", |s| {
             s["phase"] == "Running" && s["containerStatuses"][0]["restartCount"].as_u64() > Some(0)
         })
         .await;
@@ -240,7 +260,9 @@ async fn the_policy_and_the_rules_of_a_container_override_the_policy_of_its_pod(
 async fn an_ephemeral_container_shares_the_process_namespace_of_its_target() {
     let kubelet = TestKubelet::start();
     kubelet.put_pod("p", json!({}), &json!({}));
-    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    kubelet
+        .wait_for_status("p", "ran", |s| s["phase"] == "Running")
+        .await;
     let mut pod = kubelet
         .api
         .object(known::pods(), "default", "p")
@@ -249,7 +271,7 @@ async fn an_ephemeral_container_shares_the_process_namespace_of_its_target() {
     pod["spec"]["ephemeralContainers"] = json!([debug]);
     kubelet.api.put(known::pods(), pod);
     kubelet
-        .wait("p", "ran the ephemeral container", |s| {
+        .wait_for_status("p", "ran the ephemeral container", |s| {
             s["ephemeralContainerStatuses"][0]["state"]["running"].is_object()
         })
         .await;
@@ -258,7 +280,7 @@ async fn an_ephemeral_container_shares_the_process_namespace_of_its_target() {
         .object(known::pods(), "default", "p")
         .expect("there");
     let target = pod["status"]["containerStatuses"][0]["containerID"].clone();
-    let configs = kubelet.runtime.configs();
+    let configs = kubelet.runtime.container_configs();
     let linux = configs[1].linux.as_ref().expect("there");
     let security = linux.security_context.as_ref().expect("there");
     let namespaces = security.namespace_options.as_ref().expect("there");
@@ -271,18 +293,18 @@ async fn a_critical_pod_preempts_another_pod() {
     let kubelet = TestKubelet::start_with(|c| c.pods_max = 1);
     kubelet.put_pod("web", json!({}), &json!({}));
     kubelet
-        .wait("web", "ran", |s| s["phase"] == "Running")
+        .wait_for_status("web", "ran", |s| s["phase"] == "Running")
         .await;
     kubelet.put_pod("second", json!({}), &json!({}));
     kubelet
-        .wait("second", "was rejected", |s| s["reason"] == "OutOfpods")
+        .wait_for_status("second", "was rejected", |s| s["reason"] == "OutOfpods")
         .await;
     kubelet.put_pod("critical", json!({"priority": 2_000_000_000}), &json!({}));
     kubelet
-        .wait("critical", "ran", |s| s["phase"] == "Running")
+        .wait_for_status("critical", "ran", |s| s["phase"] == "Running")
         .await;
     kubelet
-        .wait("web", "was preempted", |s| {
+        .wait_for_status("web", "was preempted", |s| {
             let conditions = s["conditions"].to_string();
             s["phase"] == "Failed"
                 && s["reason"] == "Preempting"
@@ -307,7 +329,7 @@ async fn a_rule_restarts_all_containers_and_its_container_backs_off() {
         &source,
     );
     kubelet
-        .wait("p", "restarted all containers twice", |s| {
+        .wait_for_status("p", "restarted all containers twice", |s| {
             let (init, source) = (&s["initContainerStatuses"], &s["containerStatuses"][0]);
             s["phase"] == "Running"
                 && [&init[0], &init[1]]
@@ -338,7 +360,7 @@ async fn a_pod_is_deleted_without_the_backoff_of_its_set_up() {
             failure.map(|f| f.retry_at = Timestamp::MAX).is_some()
         })
     };
-    crate::testing::plugin::until("the set-up fails", postpone_retry).await;
+    crate::testing::plugin::wait_until("the set-up fails", postpone_retry).await;
     let options = kontiki_reconcile::client::DeleteOptions::default();
     let deletion = inner.client.delete(known::pods(), "default", "p", &options);
     deletion.await.expect("deleted");
@@ -359,7 +381,7 @@ async fn the_periodic_update_of_volumes_does_not_read_the_runtime() {
     let is_observation_kept = async |refreshed_at| {
         {
             let mut locked_state = state.lock();
-            locked_state.resources = crate::pod_state::PodSetupState::Ready {
+            locked_state.setup = crate::pod_state::PodSetupState::Ready {
                 volume_paths: HashMap::new(),
                 refreshed_at,
             };

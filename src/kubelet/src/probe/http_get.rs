@@ -5,7 +5,7 @@ use http::response::Parts;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
 
-use super::{ProbeTarget, RESPONSE_BYTES_MAX, tcp};
+use super::{ProbeTarget, RESPONSE_BYTES_MAX, connect_tcp};
 use crate::pod::HttpGetAction;
 
 /// The maximum number of requests in a chain of redirects.
@@ -153,7 +153,7 @@ async fn get(location: &Location<'_>, action: &HttpGetAction) -> Result<Parts, S
     let request = request
         .body(Empty::<Bytes>::new())
         .map_err(|e| e.to_string())?;
-    let stream = tcp(host, port).await?;
+    let stream = connect_tcp(host, port).await?;
     if !location.is_https {
         return send(TokioIo::new(stream), request).await;
     }

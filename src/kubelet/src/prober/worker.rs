@@ -75,10 +75,10 @@ impl ProbeWorker {
             .as_ref()
             .filter(|_| !results.started)
         {
-            let startup = self.repeat("Startup", p, |r, success| {
+            let startup = self.probe_periodically("Startup", p, |r, success| {
                 r.started |= success;
                 if !success {
-                    r.failed = Some(("startup", p.termination_grace_period_seconds));
+                    r.failed_probe = Some(("startup", p.termination_grace_period_seconds));
                 }
             });
             if self
@@ -92,15 +92,15 @@ impl ProbeWorker {
         }
         let readiness = async {
             if let Some(p) = &container.readiness_probe {
-                self.repeat("Readiness", p, |r, success| r.ready = success)
+                self.probe_periodically("Readiness", p, |r, success| r.ready = success)
                     .await;
             }
         };
         let liveness = async {
             if let Some(p) = &container.liveness_probe {
-                let liveness = self.repeat("Liveness", p, |r, success| {
+                let liveness = self.probe_periodically("Liveness", p, |r, success| {
                     if !success {
-                        r.failed = Some(("liveness", p.termination_grace_period_seconds));
+                        r.failed_probe = Some(("liveness", p.termination_grace_period_seconds));
                     }
                 });
                 self.terminating.run_until_cancelled(liveness).await;
@@ -110,7 +110,7 @@ impl ProbeWorker {
     }
 
     /// Runs a probe periodically. A startup probe runs only until it succeeds.
-    async fn repeat(
+    async fn probe_periodically(
         &self,
         kind: &'static str,
         probe: &Probe,
@@ -161,7 +161,7 @@ impl ProbeWorker {
             };
             let started = Instant::now();
             let result = run_action(&target, action, timeout).await;
-            let object_ref = || events::container(&self.pod, &self.container.name);
+            let object_ref = || events::container_ref(&self.pod, &self.container.name);
             // As upstream, the result is discarded: an outage of the runtime must not restart healthy containers.
             if let Err(ActionError::NotExecuted(e)) = &result {
                 let message = format!("{kind} probe errored and resulted in unknown state: {e}");

@@ -30,7 +30,7 @@ pub(crate) enum AssignError {
     Failed(StatusReason),
 }
 
-fn unexpected(cause: &str) -> StatusReason {
+fn unexpected_admission_error(cause: &str) -> StatusReason {
     StatusReason {
         reason: "UnexpectedAdmissionError".into(),
         message: format!("Allocate failed due to {cause}, which is unexpected"),
@@ -39,7 +39,7 @@ fn unexpected(cause: &str) -> StatusReason {
 
 impl AssignError {
     fn from_plugin_call(prefix: &str, status: &Status) -> AssignError {
-        let why = unexpected(&format!("{prefix}{}", rpc_error(status)));
+        let why = unexpected_admission_error(&format!("{prefix}{}", rpc_error(status)));
         // Only errors of the transport have a source.
         if status.code() == Code::Unavailable || std::error::Error::source(status).is_some() {
             AssignError::Disconnected(why)
@@ -70,19 +70,19 @@ impl ResourceManager {
     /// See [`AssignError`].
     pub(crate) async fn assign(&self, pod: &Pod) -> Result<(), AssignError> {
         let uid = &pod.metadata.uid;
-        if !self.contains(uid) {
-            let _choosing = self.choosing.lock().await;
+        if !self.has_assignment(uid) {
+            let _selection_guard = self.selection_lock.lock().await;
             // Checked again: a concurrent call for another container of the pod may have assigned the resources during the wait for the
             // lock.
-            if !self.contains(uid) {
-                let assignment = self.choose(pod).await?;
+            if !self.has_assignment(uid) {
+                let assignment = self.select_for_pod(pod).await?;
                 self.pods.lock().insert(uid.clone(), assignment);
                 self.changes.send_replace(());
             }
         }
-        let unprepared = || self.pods.lock().get(uid)?.unprepared();
+        let unprepared = || self.pods.lock().get(uid)?.first_unprepared_devices();
         while let Some((container, resource, ids)) = unprepared() {
-            let prepared = self.prepare(pod, &resource, ids).await?;
+            let prepared = self.prepare_devices(pod, &resource, ids).await?;
             let mut pods = self.pods.lock();
             let pod_assignment = pods.get_mut(uid);
             if let Some(c) = pod_assignment.and_then(|p| p.containers.get_mut(&container)) {
@@ -90,12 +90,12 @@ impl ResourceManager {
             }
         }
         let saved = self.save().await;
-        saved.map_err(|e| AssignError::Failed(unexpected(&e)))
+        saved.map_err(|e| AssignError::Failed(unexpected_admission_error(&e)))
     }
 
     /// The plugin of a resource that a pod requests, with its devices.
     fn plugin(&self, pod: &Pod, resource: &str) -> Result<(DevicePlugin, Devices), AssignError> {
-        let found = self.devices.resource(resource);
+        let found = self.device_manager.resource(resource);
         match found.map(|r| (r.plugin, r.devices)) {
             Some((PluginState::Connected(plugin), devices)) => Ok((plugin, devices)),
             Some((PluginState::Missing { awaited_until }, _)) if awaited_until > Instant::now() => {
@@ -135,9 +135,12 @@ impl ResourceManager {
             (resource, (plugin, DevicePool::new(devices, &ids)))
         });
         Ok(Pools {
-            cpus: self.cpus.as_ref().map(|machine| machine.pool(&cpus)),
+            cpus: self
+                .cpu_manager
+                .as_ref()
+                .map(|machine| machine.pool_for_new_pod(&cpus)),
             memory: self
-                .memory
+                .bindable_memory
                 .as_ref()
                 .map(|machine| MemoryPool::new(machine, blocks)),
             devices: devices.collect(),
@@ -145,7 +148,7 @@ impl ResourceManager {
     }
 
     /// Selects the NUMA nodes for a container, or for the whole pod if no container is given.
-    fn align(
+    fn select_numa_hint(
         &self,
         pools: &Pools<'_>,
         pod: &Pod,
@@ -182,24 +185,26 @@ impl ResourceManager {
         })
     }
 
-    async fn choose(&self, pod: &Pod) -> Result<PodAssignment, AssignError> {
+    async fn select_for_pod(&self, pod: &Pod) -> Result<PodAssignment, AssignError> {
         let mut pools = self.pools(pod)?;
         let pod_hint = match self.topology.scope {
-            TopologyScope::Pod => Some(self.align(&pools, pod, None)?),
+            TopologyScope::Pod => Some(self.select_numa_hint(&pools, pod, None)?),
             TopologyScope::Container => None,
         };
         let mut out = PodAssignment::default();
         for (index, c) in pod.all_containers().enumerate() {
             let is_init = index < pod.spec.init_containers.len() && !c.is_sidecar();
-            let hint = pod_hint.map_or_else(|| self.align(&pools, pod, Some(c)), Ok)?;
-            let chosen = self.choose_for(&mut pools, pod, c, hint, is_init).await?;
+            let hint = pod_hint.map_or_else(|| self.select_numa_hint(&pools, pod, Some(c)), Ok)?;
+            let chosen = self
+                .select_for_container(&mut pools, pod, c, hint, is_init)
+                .await?;
             out.containers.insert(c.name.clone(), chosen);
             out.order.push(c.name.clone());
         }
         Ok(out)
     }
 
-    async fn choose_for(
+    async fn select_for_container(
         &self,
         pools: &mut Pools<'_>,
         pod: &Pod,
@@ -207,7 +212,7 @@ impl ResourceManager {
         hint: Hint,
         is_init: bool,
     ) -> Result<ContainerAssignment, AssignError> {
-        let shortage = |cause: String| AssignError::Shortage(unexpected(&cause));
+        let shortage = |cause: String| AssignError::Shortage(unexpected_admission_error(&cause));
         let mut out = ContainerAssignment::default();
         for (resource, (plugin, pool)) in &mut pools.devices {
             let Some(count) = count(device_request(pod, container, resource)) else {
@@ -216,7 +221,10 @@ impl ResourceManager {
             let choice = pool.choose(resource, count, hint).map_err(shortage)?;
             let mut preferred = Vec::new();
             if let Some(available) = choice.available() {
-                let response = plugin.clone().preferred(&available, &choice.fixed, count);
+                let response =
+                    plugin
+                        .clone()
+                        .preferred_allocation(&available, &choice.must_include, count);
                 let prefix = "device plugin GetPreferredAllocation rpc failed with err: ";
                 preferred = response
                     .await
@@ -241,13 +249,13 @@ impl ResourceManager {
     }
 
     /// Lets the plugin of a resource prepare devices for a container.
-    async fn prepare(
+    async fn prepare_devices(
         &self,
         pod: &Pod,
         resource: &str,
         ids: DeviceIds,
     ) -> Result<DeviceAssignment, AssignError> {
-        let failed = |cause: &str| Err(AssignError::Failed(unexpected(cause)));
+        let failed = |cause: &str| Err(AssignError::Failed(unexpected_admission_error(cause)));
         let (plugin, devices) = self.plugin(pod, resource)?;
         let is_healthy = |id: &String| devices.get(id).is_some_and(|d| d.is_healthy);
         if !ids.iter().all(is_healthy) {

@@ -49,7 +49,7 @@ pub(super) struct PodAssignment {
 
 impl PodAssignment {
     /// Returns the first devices that their plugin has not prepared yet, as container name, resource name and device IDs.
-    pub(super) fn unprepared(&self) -> Option<(String, String, DeviceIds)> {
+    pub(super) fn first_unprepared_devices(&self) -> Option<(String, String, DeviceIds)> {
         self.order.iter().find_map(|name| {
             let mut devices = self.containers.get(name)?.devices.iter();
             let (resource, d) = devices.find(|(_, d)| d.response.is_none())?;

@@ -86,7 +86,10 @@ impl ResourceManager {
         }
         let containers = pods.values().flat_map(|p| p.containers.values());
         let assigned: CpuSet = containers.flat_map(|c| &c.cpus).copied().collect();
-        let shared = self.cpus.as_ref().map(|all| all.shared(&assigned));
+        let shared = self
+            .cpu_manager
+            .as_ref()
+            .map(|all| all.shared_pool(&assigned));
         (format_cpuset(&shared.unwrap_or_default()), true)
     }
 
@@ -103,7 +106,7 @@ impl ResourceManager {
         let assignment = self.container_assignment(uid, container);
         let mut responses = Vec::new();
         for (resource, devices) in assignment.devices {
-            match self.devices.resource(&resource).map(|r| r.plugin) {
+            match self.device_manager.resource(&resource).map(|r| r.plugin) {
                 Some(PluginState::Connected(plugin)) if plugin.needs_pre_start() => {
                     plugin.pre_start(&devices.ids).await.map_err(|e| {
                         let e = rpc_error(&e);
@@ -136,7 +139,7 @@ impl ResourceManager {
         for container in containers.into_iter().flatten() {
             let name = container["name"].as_str().unwrap_or_default();
             for (name, devices) in self.container_assignment(uid, name).devices {
-                let resource = self.devices.resource(&name);
+                let resource = self.device_manager.resource(&name);
                 let health = |id: &String| {
                     let health = resource.as_ref().map_or("Unknown", |r| r.health(id));
                     json!({"resourceID": id, "health": health})

@@ -12,7 +12,7 @@ use crate::config::TopologyScope;
 use crate::cri::v1 as cri;
 use crate::testing;
 use crate::testing::device_plugin::{FakePlugin, GPU};
-use crate::testing::plugin::until;
+use crate::testing::plugin::wait_until;
 
 /// A machine whose NUMA nodes have four CPUs and 8 GiB each, with static policies. CPU 0 is reserved.
 struct TestNode {
@@ -49,17 +49,17 @@ impl TestNode {
         }
     }
 
-    fn open(&self) -> ResourceManager {
+    fn open_manager(&self) -> ResourceManager {
         let manager = ResourceManager::open(&self.config, &self.machine, &Tasks::default());
-        manager.devices.serve();
+        manager.device_manager.serve();
         manager
     }
 
     /// Registers a plugin with a device on each of these nodes, and waits for its list.
-    async fn plug(&self, manager: &ResourceManager, nodes: &[i64]) -> FakePlugin {
+    async fn start_plugin(&self, manager: &ResourceManager, nodes: &[i64]) -> FakePlugin {
         let plugin = FakePlugin::start(&self.config.root_dir, nodes).await;
-        let is_listed = || manager.devices.counts()[GPU].allocatable > 0;
-        until("the devices are listed", is_listed).await;
+        let is_listed = || manager.device_manager.counts()[GPU].allocatable > 0;
+        wait_until("the devices are listed", is_listed).await;
         plugin
     }
 }
@@ -78,7 +78,7 @@ fn pod(uid: &str, cpu: &str, memory: &str, gpus: u32) -> Pod {
 }
 
 /// Assigns a pod's resources. Returns `CPUS/NODES/DEVICES` for each container, or the reason for the rejection.
-async fn place(manager: &ResourceManager, pod: &Pod) -> String {
+async fn assign_and_describe(manager: &ResourceManager, pod: &Pod) -> String {
     match manager.assign(pod).await {
         Ok(()) => {}
         Err(AssignError::Shortage(why) | AssignError::Failed(why)) => return why.reason,
@@ -109,10 +109,10 @@ async fn cpus_and_memory_follow_the_device_as_the_policy_demands() {
     ];
     for (policy, want) in cases {
         let node = TestNode::new(2, policy);
-        let manager = node.open();
-        node.plug(&manager, &[1, 1]).await;
-        let first = place(&manager, &pod("a", "2", "1Gi", 1)).await;
-        let second = place(&manager, &pod("b", "3", "1Gi", 1)).await;
+        let manager = node.open_manager();
+        node.start_plugin(&manager, &[1, 1]).await;
+        let first = assign_and_describe(&manager, &pod("a", "2", "1Gi", 1)).await;
+        let second = assign_and_describe(&manager, &pod("b", "3", "1Gi", 1)).await;
         assert_eq!([first, second], want, "{policy:?}");
     }
 }
@@ -124,7 +124,7 @@ async fn only_the_restricted_policy_accepts_a_container_that_no_single_node_can_
         (TopologyPolicy::SingleNumaNode, "TopologyAffinityError"),
     ] {
         let manager = TestNode::new(2, policy);
-        let placed = place(&manager.open(), &pod("a", "6", "10Gi", 0)).await;
+        let placed = assign_and_describe(&manager.open_manager(), &pod("a", "6", "10Gi", 0)).await;
         assert_eq!(placed, want);
     }
 }
@@ -139,31 +139,40 @@ async fn the_scope_decides_whether_containers_of_a_pod_share_a_node() {
         let mut node = TestNode::new(2, TopologyPolicy::SingleNumaNode);
         node.config.topology.scope = scope;
         let pod = pod_with_init("p", &[], &containers);
-        assert_eq!(place(&node.open(), &pod).await, want);
+        assert_eq!(assign_and_describe(&node.open_manager(), &pod).await, want);
     }
 }
 
 #[tokio::test]
 async fn containers_reuse_the_resources_of_init_containers_but_not_of_sidecars() {
     let node = TestNode::new(1, TopologyPolicy::SingleNumaNode);
-    let manager = node.open();
-    node.plug(&manager, &[0, 0]).await;
+    let manager = node.open_manager();
+    node.start_plugin(&manager, &[0, 0]).await;
     let mut sidecar = container("sidecar", "1", "1Gi", 1);
     sidecar["restartPolicy"] = "Always".into();
     let init = [container("init", "3", "8Gi", 2), sidecar];
     let pod = pod_with_init("p", &init, &[container("c", "2", "7Gi", 1)]);
-    assert_eq!(place(&manager, &pod).await, "1-3/0/d0,d1 1/0/d0 2-3/0/d1");
+    assert_eq!(
+        assign_and_describe(&manager, &pod).await,
+        "1-3/0/d0,d1 1/0/d0 2-3/0/d1"
+    );
 }
 
 #[tokio::test]
 async fn a_rejected_pod_holds_nothing_and_reserved_memory_is_not_bound() {
     let mut node = TestNode::new(1, TopologyPolicy::None);
     node.config.topology.reserved_memory_bytes = [(0, 1 << 30)].into();
-    let manager = node.open();
-    let too_much = place(&manager, &pod("a", "3", "8Gi", 0)).await;
+    let manager = node.open_manager();
+    let too_much = assign_and_describe(&manager, &pod("a", "3", "8Gi", 0)).await;
     assert_eq!(too_much, "UnexpectedAdmissionError");
-    assert_eq!(place(&manager, &pod("b", "2", "6Gi", 0)).await, "1-2/0/");
-    assert_eq!(place(&manager, &pod("c", "500m", "1Gi", 0)).await, "0,3/0/");
+    assert_eq!(
+        assign_and_describe(&manager, &pod("b", "2", "6Gi", 0)).await,
+        "1-2/0/"
+    );
+    assert_eq!(
+        assign_and_describe(&manager, &pod("c", "500m", "1Gi", 0)).await,
+        "0,3/0/"
+    );
     manager.release("b");
     assert_eq!(manager.cpus_of("c", "c"), ("0-3".to_owned(), true));
 }
@@ -172,43 +181,51 @@ async fn a_rejected_pod_holds_nothing_and_reserved_memory_is_not_bound() {
 async fn assignments_survive_a_restart_and_devices_are_prepared_again_after_a_reboot() {
     let mut node = TestNode::new(1, TopologyPolicy::None);
     let (first, second) = (pod("a", "1", "1Gi", 1), pod("b", "1", "1Gi", 1));
-    let manager = node.open();
-    node.plug(&manager, &[0, 0]).await;
-    assert_eq!(place(&manager, &first).await, "1/0/d1");
+    let manager = node.open_manager();
+    node.start_plugin(&manager, &[0, 0]).await;
+    assert_eq!(assign_and_describe(&manager, &first).await, "1/0/d1");
 
-    let manager = node.open();
-    assert!(!manager.is_pending(&first));
-    assert_eq!(manager.devices.counts()[GPU].capacity, 0);
-    assert!(place(&manager, &second).await.starts_with("AwaitsPlugin"));
-    node.plug(&manager, &[0, 0]).await;
-    assert_eq!(place(&manager, &second).await, "2/0/d0");
+    let manager = node.open_manager();
+    assert!(!manager.needs_assignment(&first));
+    assert_eq!(manager.device_manager.counts()[GPU].capacity, 0);
+    assert!(
+        assign_and_describe(&manager, &second)
+            .await
+            .starts_with("AwaitsPlugin")
+    );
+    node.start_plugin(&manager, &[0, 0]).await;
+    assert_eq!(assign_and_describe(&manager, &second).await, "2/0/d0");
 
     node.machine.boot_id = "next".into();
     node.config.has_static_cpu_policy = false;
-    let manager = node.open();
-    assert!(place(&manager, &second).await.starts_with("AwaitsPlugin"));
-    let plugin = node.plug(&manager, &[0]).await;
-    assert_eq!(place(&manager, &second).await, "/0/d0");
+    let manager = node.open_manager();
+    assert!(
+        assign_and_describe(&manager, &second)
+            .await
+            .starts_with("AwaitsPlugin")
+    );
+    let plugin = node.start_plugin(&manager, &[0]).await;
+    assert_eq!(assign_and_describe(&manager, &second).await, "/0/d0");
     assert_eq!(plugin.calls(), ["Allocate d0", "PreStart d0"]);
-    let lost = place(&manager, &first).await;
+    let lost = assign_and_describe(&manager, &first).await;
     assert_eq!(lost, "UnexpectedAdmissionError", "its device is gone");
 
-    let manager = node.open();
+    let manager = node.open_manager();
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(300)).await;
-    let late = place(&manager, &pod("c", "1", "1Gi", 1)).await;
+    let late = assign_and_describe(&manager, &pod("c", "1", "1Gi", 1)).await;
     assert_eq!(late, "OutOfexample.com/gpu");
 }
 
 #[tokio::test]
 async fn a_resource_that_a_claim_satisfies_is_not_taken_from_the_plugin() {
     let node = TestNode::new(1, TopologyPolicy::None);
-    let manager = node.open();
-    node.plug(&manager, &[0]).await;
+    let manager = node.open_manager();
+    node.start_plugin(&manager, &[0]).await;
     let mut pod = pod("a", "1", "1Gi", 1);
     let claim = json!({"requestMappings": [{"containerName": "c", "resourceName": GPU}]});
     pod.status.extended_resource_claim_status = serde_json::from_value(claim).expect("valid");
-    assert_eq!(place(&manager, &pod).await, "1/0/");
+    assert_eq!(assign_and_describe(&manager, &pod).await, "1/0/");
 }
 
 #[tokio::test]
@@ -217,7 +234,7 @@ async fn exclusive_resources_are_not_resized() {
     let allocated = pod("a", "1", "1Gi", 0);
     let reason = |node: &TestNode, cpu, memory| {
         let new = pod("a", cpu, memory, 0);
-        let rejection = node.open().resize_rejection(&allocated, &new);
+        let rejection = node.open_manager().resize_rejection(&allocated, &new);
         rejection.map(|r| r.reason).unwrap_or_default()
     };
     assert_eq!(reason(&node, "1", "2Gi"), "Infeasible");
@@ -238,7 +255,10 @@ async fn a_configuration_that_does_not_fit_the_machine_or_a_newer_checkpoint_is_
     node.config.topology.reserved_memory_bytes.clear();
     let file = node.config.root_dir.join(checkpoint::FILE);
     fs::write(&file, "{damaged").expect("written");
-    assert_eq!((error(&node).len(), node.open().pod_uids().len()), (0, 0));
+    assert_eq!(
+        (error(&node).len(), node.open_manager().pod_uids().len()),
+        (0, 0)
+    );
     fs::write(&file, r#"{"version": 2}"#).expect("written");
     assert!(error(&node).contains("has format version 2"));
 }

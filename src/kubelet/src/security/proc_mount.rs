@@ -52,16 +52,16 @@ mod tests {
     #[test]
     fn only_privileged_and_unmasked_containers_have_no_protected_paths() {
         let paths = |proc_mount: Option<&str>, privileged| {
-            let own = SecurityContext {
+            let context = SecurityContext {
                 proc_mount: proc_mount.map(str::to_owned),
                 privileged,
                 ..SecurityContext::default()
             };
-            protected_paths(&own, &["/sys/throttle".to_owned()])
+            protected_paths(&context, &["/sys/throttle".to_owned()])
         };
         for (proc_mount, privileged) in [(None, None), (Some("Default"), Some(false))] {
             let (masked, read_only) = paths(proc_mount, privileged);
-            let has = |of: &[String], path: &str| of.iter().any(|p| p == path);
+            let has = |list: &[String], path: &str| list.iter().any(|p| p == path);
             assert!(has(&masked, "/proc/kcore") && has(&masked, "/sys/throttle"));
             assert!(has(&read_only, "/proc/sys") && has(&read_only, "/proc/sysrq-trigger"));
         }

@@ -13,7 +13,7 @@ use kontiki_api::user::UserInfo;
 use kontiki_api::{ApiError, Reason, object};
 use kontiki_auth::authenticator::bearer_token;
 use kontiki_auth::expiring_cache::{CacheKey, ExpiringCache, cache_key};
-use kontiki_auth::reviews::user_of;
+use kontiki_auth::reviews::parse_user;
 use kontiki_base::Clock;
 use kontiki_reconcile::{Api, CallError, Client};
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ pub(super) struct AccessControl {
     node_name: String,
     client: Client,
     clock: Arc<dyn Clock>,
-    reviews: Semaphore,
+    review_permits: Semaphore,
     /// The user of a token; `None` for tokens that are not valid.
     users: ExpiringCache<CacheKey, Option<Arc<UserInfo>>>,
     decisions: ExpiringCache<CacheKey, bool>,
@@ -52,7 +52,7 @@ impl AccessControl {
             node_name: node_name.to_owned(),
             client: Client::new(api.clone(), "kubelet"),
             clock,
-            reviews: Semaphore::new(REVIEWS_MAX),
+            review_permits: Semaphore::new(REVIEWS_MAX),
             users: ExpiringCache::new(RESULTS_MAX),
             decisions: ExpiringCache::new(RESULTS_MAX),
         }
@@ -116,7 +116,7 @@ impl AccessControl {
             unauthorized()
         })?;
         let is_valid = object::get(&status, &["authenticated"]) == Some(&Value::Bool(true));
-        let user = is_valid.then(|| Arc::new(user_of(&status["user"], "username")));
+        let user = is_valid.then(|| Arc::new(parse_user(&status["user"], "username")));
         self.users.insert(key, user.clone(), now, now + USER_TTL);
         user.ok_or_else(unauthorized)
     }
@@ -153,7 +153,7 @@ impl AccessControl {
     /// Creates a review with this spec, and returns its status.
     async fn review(&self, resource: &'static Resource, spec: Value) -> Result<Value, CallError> {
         let review = async {
-            let permit = self.reviews.acquire().await;
+            let permit = self.review_permits.acquire().await;
             let _permit = permit.expect("the semaphore is never closed");
             let review =
                 json!({"apiVersion": resource.api_version(), "kind": resource.kind, "spec": spec});
@@ -163,7 +163,7 @@ impl AccessControl {
         let mut reviewed = reviewed.unwrap_or_else(|_| {
             Err(CallError::Unavailable {
                 reason: format!("no answer within {REVIEW_TIMEOUT:?}"),
-                maybe_done: true,
+                maybe_executed: true,
             })
         })?;
         Ok(reviewed["status"].take())

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use kontiki_host::cgroups::IoUsage;
 
-use super::group_usage::{CgroupSample, StatsSources, escape_label_value};
+use super::cgroup_usage::{CgroupSample, StatsSources, escape_label_value};
 use crate::host_stats::FileSystemStats;
 use crate::machine_info::MachineInfo;
 
@@ -88,7 +88,7 @@ const USAGE: [(&str, &str, MetricReader); 24] = [
         Some(g.usage.swap_bytes as f64)
     }),
     ("container_memory_failcnt", "counter", |g| {
-        Some(g.usage.memory_failures as f64)
+        Some(g.usage.memory_limit_hits as f64)
     }),
     ("container_memory_usage_bytes", "gauge", |g| {
         Some(g.usage.memory_bytes as f64)
@@ -135,9 +135,9 @@ const USAGE: [(&str, &str, MetricReader); 24] = [
 ];
 
 /// Reads a counter of a device.
-type IoValue = fn(&IoUsage) -> u64;
+type IoCounterReader = fn(&IoUsage) -> u64;
 
-const IO: [(&str, IoValue); 4] = [
+const IO: [(&str, IoCounterReader); 4] = [
     ("container_fs_reads_bytes_total", |io| io.read_bytes),
     ("container_fs_reads_total", |io| io.reads),
     ("container_fs_writes_bytes_total", |io| io.written_bytes),
@@ -149,11 +149,11 @@ const IO: [(&str, IoValue); 4] = [
 struct MetricText(String);
 
 impl MetricText {
-    fn begin(&mut self, name: &str, kind: &str) {
+    fn add_type_line(&mut self, name: &str, kind: &str) {
         writeln!(self.0, "# TYPE {name} {kind}").expect("writing to a String does not fail");
     }
 
-    fn add(&mut self, name: &str, labels: std::fmt::Arguments<'_>, value: f64) {
+    fn add_sample(&mut self, name: &str, labels: std::fmt::Arguments<'_>, value: f64) {
         writeln!(self.0, "{name}{{{labels}}} {value}").expect("writing to a String does not fail");
     }
 
@@ -172,23 +172,23 @@ impl MetricText {
             ("machine_cpu_cores", f64::from(machine.cpus)),
             ("machine_memory_bytes", memory_bytes as f64),
         ] {
-            self.begin(name, "gauge");
-            self.add(name, format_args!("{labels}"), value);
+            self.add_type_line(name, "gauge");
+            self.add_sample(name, format_args!("{labels}"), value);
         }
     }
 
     fn usage(&mut self, groups: &[CgroupSample]) {
         let name = "container_cpu_usage_seconds_total";
-        self.begin(name, "counter");
+        self.add_type_line(name, "counter");
         for g in groups {
             let value = seconds(g.usage.cpu_nanos);
-            self.add(name, format_args!("{},cpu=\"total\"", g.labels), value);
+            self.add_sample(name, format_args!("{},cpu=\"total\"", g.labels), value);
         }
         for (name, kind, value) in USAGE {
-            self.begin(name, kind);
+            self.add_type_line(name, kind);
             for g in groups {
                 if let Some(value) = value(g) {
-                    self.add(name, format_args!("{}", g.labels), value);
+                    self.add_sample(name, format_args!("{}", g.labels), value);
                 }
             }
         }
@@ -202,11 +202,11 @@ impl MetricText {
         let numbers = groups.iter().flat_map(|g| g.usage.io.keys());
         let devices: BTreeMap<&String, String> = numbers.map(|n| (n, device_name(n))).collect();
         for (name, value) in IO {
-            self.begin(name, "counter");
+            self.add_type_line(name, "counter");
             for g in groups {
                 for (number, io) in &g.usage.io {
                     let labels = format_args!("{},device=\"{}\"", g.labels, devices[number]);
-                    self.add(name, labels, value(io) as f64);
+                    self.add_sample(name, labels, value(io) as f64);
                 }
             }
         }
@@ -221,7 +221,7 @@ impl MetricText {
         for direction in ["receive", "transmit"] {
             for (n, counter) in counters.into_iter().enumerate() {
                 let name = format!("container_network_{direction}_{counter}_total");
-                self.begin(&name, "counter");
+                self.add_type_line(&name, "counter");
                 for g in groups {
                     for i in &g.interfaces {
                         let values = if direction == "receive" {
@@ -230,7 +230,7 @@ impl MetricText {
                             &i.transmitted
                         };
                         let labels = format_args!("{},interface=\"{}\"", g.labels, i.name);
-                        self.add(&name, labels, values[n] as f64);
+                        self.add_sample(&name, labels, values[n] as f64);
                     }
                 }
             }
@@ -259,9 +259,9 @@ impl MetricText {
             ("container_fs_inodes_total", fs.inodes),
             ("container_fs_inodes_free", fs.inodes_free),
         ] {
-            self.begin(name, "gauge");
+            self.add_type_line(name, "gauge");
             let labels = format_args!("{labels},device=\"{device}\"");
-            self.add(name, labels, value as f64);
+            self.add_sample(name, labels, value as f64);
         }
     }
 }

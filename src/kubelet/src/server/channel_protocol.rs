@@ -76,7 +76,7 @@ pub(super) fn choose<'a>(mut offered: impl Iterator<Item = &'a str>) -> Option<C
 
 impl ChannelProtocol {
     /// A message on a channel.
-    pub(super) fn message(self, channel: u8, data: &[u8]) -> Message {
+    pub(super) fn encode(self, channel: u8, data: &[u8]) -> Message {
         if self.base64 {
             let mut text = String::with_capacity(1 + data.len().div_ceil(3) * 4);
             text.push(char::from(b'0' + channel));
@@ -90,13 +90,13 @@ impl ChannelProtocol {
     }
 
     /// Decodes a client's message; `None` if it violates the protocol.
-    pub(super) fn read(self, message: Message) -> Option<ChannelMessage> {
+    pub(super) fn decode(self, message: Message) -> Option<ChannelMessage> {
         let (channel, data) = match message {
             Message::Close(_) => return Some(ChannelMessage::Disconnect),
-            Message::Binary(b) if !self.base64 => raw(b)?,
-            Message::Text(t) if !self.base64 => raw(t.into())?,
-            Message::Text(t) => encoded(t.as_bytes())?,
-            Message::Binary(b) => encoded(&b)?,
+            Message::Binary(b) if !self.base64 => decode_raw(b)?,
+            Message::Text(t) if !self.base64 => decode_raw(t.into())?,
+            Message::Text(t) => decode_base64(t.as_bytes())?,
+            Message::Binary(b) => decode_base64(&b)?,
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => {
                 return Some(ChannelMessage::Empty);
             }
@@ -111,7 +111,7 @@ impl ChannelProtocol {
     }
 
     /// Converts the runtime's `Status` to the last message on the error channel; `None` if the protocol sends nothing on success.
-    pub(super) fn result(self, status: Bytes) -> Option<Bytes> {
+    pub(super) fn encode_status(self, status: Bytes) -> Option<Bytes> {
         if self.version >= Version::V4 {
             return Some(status);
         }
@@ -127,12 +127,12 @@ impl ChannelProtocol {
     }
 }
 
-fn raw(mut message: Bytes) -> Option<(u8, Bytes)> {
+fn decode_raw(mut message: Bytes) -> Option<(u8, Bytes)> {
     let channel = *message.first()?;
     Some((channel, message.split_off(1)))
 }
 
-fn encoded(message: &[u8]) -> Option<(u8, Bytes)> {
+fn decode_base64(message: &[u8]) -> Option<(u8, Bytes)> {
     let (channel, data) = message.split_first()?;
     let channel = channel.checked_sub(b'0')?;
     Some((channel, BASE64.decode(data).ok()?.into()))
@@ -163,19 +163,19 @@ mod tests {
     #[test]
     fn messages_begin_with_their_channel_number() {
         let v5 = named("v5.channel.k8s.io");
-        assert_eq!(v5.message(STDOUT, b"hi"), binary(b"\x01hi"));
+        assert_eq!(v5.encode(STDOUT, b"hi"), binary(b"\x01hi"));
         assert_eq!(
-            v5.read(binary(b"\x00in")),
+            v5.decode(binary(b"\x00in")),
             Some(ChannelMessage::Data(STDIN, Bytes::from_static(b"in")))
         );
         assert_eq!(
-            v5.read(binary(b"\x04{}")),
+            v5.decode(binary(b"\x04{}")),
             Some(ChannelMessage::Data(RESIZE, Bytes::from_static(b"{}")))
         );
-        assert_eq!(v5.read(binary(b"\x00")), Some(ChannelMessage::Empty));
-        assert_eq!(v5.read(binary(b"")), None);
+        assert_eq!(v5.decode(binary(b"\x00")), Some(ChannelMessage::Empty));
+        assert_eq!(v5.decode(binary(b"")), None);
         assert_eq!(
-            v5.read(Message::Close(None)),
+            v5.decode(Message::Close(None)),
             Some(ChannelMessage::Disconnect)
         );
     }
@@ -183,12 +183,12 @@ mod tests {
     #[test]
     fn only_v5_closes_channels() {
         assert_eq!(
-            named("v5.channel.k8s.io").read(binary(b"\xff\x00")),
+            named("v5.channel.k8s.io").decode(binary(b"\xff\x00")),
             Some(ChannelMessage::CloseChannel(STDIN))
         );
         let unknown = Some(ChannelMessage::Data(CLOSE, Bytes::from_static(b"\0")));
         assert_eq!(
-            named("v4.channel.k8s.io").read(binary(b"\xff\x00")),
+            named("v4.channel.k8s.io").decode(binary(b"\xff\x00")),
             unknown
         );
     }
@@ -196,13 +196,13 @@ mod tests {
     #[test]
     fn base64_messages_are_text() {
         let b = named("v4.base64.channel.k8s.io");
-        assert_eq!(b.message(STDERR, b"hi"), Message::text("2aGk="));
+        assert_eq!(b.encode(STDERR, b"hi"), Message::text("2aGk="));
         assert_eq!(
-            b.read(Message::text("0aGk=")),
+            b.decode(Message::text("0aGk=")),
             Some(ChannelMessage::Data(STDIN, Bytes::from_static(b"hi")))
         );
         assert_eq!(
-            (b.read(Message::text("0!")), b.read(Message::text("\n"))),
+            (b.decode(Message::text("0!")), b.decode(Message::text("\n"))),
             (None, None)
         );
     }
@@ -212,13 +212,13 @@ mod tests {
         let failed = Bytes::from_static(br#"{"status":"Failure","message":"exit 3"}"#);
         let done = Bytes::from_static(br#"{"status":"Success"}"#);
         assert_eq!(
-            named("v4.channel.k8s.io").result(failed.clone()),
+            named("v4.channel.k8s.io").encode_status(failed.clone()),
             Some(failed.clone())
         );
         assert_eq!(
-            named("channel.k8s.io").result(failed).as_deref(),
+            named("channel.k8s.io").encode_status(failed).as_deref(),
             Some(&b"exit 3"[..])
         );
-        assert_eq!(named("channel.k8s.io").result(done), None);
+        assert_eq!(named("channel.k8s.io").encode_status(done), None);
     }
 }

@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::config::threshold::{Signal, Threshold, ThresholdValue};
 use crate::go_duration::go_duration;
 
-fn value(v: ThresholdValue) -> String {
+fn threshold_text(v: ThresholdValue) -> String {
     match v {
         ThresholdValue::Quantity(n) => Quantity::from_bytes(n).to_string(),
         ThresholdValue::Share(share) => format!("{}%", (share * 100.0).round()),
@@ -54,10 +54,10 @@ pub(super) fn configuration(config: &Config) -> Value {
         "containerRuntimeEndpoint": format!("unix://{}", config.cri_socket.display()),
         "cpuManagerPolicy": if config.has_static_cpu_policy { "static" } else { "none" },
         "enforceNodeAllocatable": ["pods"],
-        "evictionHard": thresholds(all, |t| t.is_hard().then(|| value(t.value))),
-        "evictionSoft": thresholds(all, |t| is_soft(t).then(|| value(t.value))),
+        "evictionHard": thresholds(all, |t| t.is_hard().then(|| threshold_text(t.value))),
+        "evictionSoft": thresholds(all, |t| is_soft(t).then(|| threshold_text(t.value))),
         "evictionSoftGracePeriod": thresholds(all, |t| is_soft(t).then(|| go_duration(t.grace_period))),
-        "evictionMinimumReclaim": thresholds(all, |t| t.min_reclaim.map(value)),
+        "evictionMinimumReclaim": thresholds(all, |t| t.min_reclaim.map(threshold_text)),
         "evictionPressureTransitionPeriod": go_duration(eviction.pressure_transition_period),
         "evictionMaxPodGracePeriod": eviction.max_pod_grace_seconds,
         "imageGCHighThresholdPercent": config.image_gc.high_threshold_percent,
@@ -72,8 +72,8 @@ pub(super) fn configuration(config: &Config) -> Value {
         },
         "maxPods": config.pods_max,
         "memorySwap": {"swapBehavior": config.memory.swap_behavior.name()},
-        "failSwapOn": config.memory.fails_with_swap,
-        "singleProcessOOMKill": config.memory.kills_single_process,
+        "failSwapOn": config.memory.fail_swap_on,
+        "singleProcessOOMKill": config.memory.single_process_oom_kill,
         "userNamespaces": {"idsPerPod": config.id_pool.ids_per_pod()},
         "allowedUnsafeSysctls": config.sysctls.patterns(),
         "podLogsDir": config.pod_logs_dir,

@@ -92,7 +92,7 @@ fn not_found(
 ) -> ApiError {
     let ContainerRef {
         pod: name,
-        container,
+        newest_container_id: container,
         ..
     } = container;
     let Some(pod) = pod else {
@@ -126,7 +126,7 @@ fn not_found(
     })
 }
 
-fn is_running(runtime: &Runtime, id: &str) -> IsRunning {
+fn running_check(runtime: &Runtime, id: &str) -> IsRunning {
     let (runtime, id) = (runtime.clone(), id.to_owned());
     Box::new(move || {
         let (runtime, container_id) = (runtime.clone(), id.clone());
@@ -159,9 +159,10 @@ pub(super) async fn handle(
     let (namespace, name) = (container_ref.namespace, container_ref.pod);
     let is_named = |p: &&Arc<Pod>| p.metadata.namespace == namespace && p.metadata.name == name;
     let pod = pods.iter().flatten().find(is_named).map(|p| &**p);
-    let found = container_ref.containers(&state.runtime).await?;
+    let found = container_ref.list_containers(&state.runtime).await?;
     let no_log = || not_found(&container_ref, previous, pod, pods.is_some());
-    let container = select(&found, previous, pod, container_ref.container).ok_or_else(no_log)?;
+    let container =
+        select(&found, previous, pod, container_ref.newest_container_id).ok_or_else(no_log)?;
     let request = cri::ContainerStatusRequest {
         container_id: container.id.clone(),
         verbose: false,
@@ -178,7 +179,7 @@ pub(super) async fn handle(
     let opened = Reader::open(
         path.as_ref(),
         options,
-        is_running(&state.runtime, &container.id),
+        running_check(&state.runtime, &container.id),
     )
     .await;
     let reader = match opened {
@@ -188,7 +189,7 @@ pub(super) async fn handle(
         Err(e) => {
             return Err(ApiError::internal(format!(
                 "the log of container {:?} cannot be read: {e}",
-                container_ref.container
+                container_ref.newest_container_id
             )));
         }
     };
@@ -202,7 +203,7 @@ pub(super) async fn handle(
             }
         }
     });
-    Ok(response::content(
+    Ok(response::with_content_type(
         "text/plain",
         StreamBody::new(frames).boxed_unsync(),
     ))
@@ -287,7 +288,7 @@ mod tests {
             namespace: "n",
             pod: "p",
             uid: None,
-            container: "c",
+            newest_container_id: "c",
         };
         let of = |previous, pod: Option<&Pod>| {
             let e = not_found(&container, previous, pod, true);
@@ -308,7 +309,7 @@ mod tests {
             r#"previous terminated container "c" in pod "p" not found"#
         );
         let other = ContainerRef {
-            container: "d",
+            newest_container_id: "d",
             ..container
         };
         assert_eq!(not_found(&other, false, Some(&waiting), true).code(), 404);

@@ -16,7 +16,7 @@ pub(super) struct ContainerRef<'a> {
     /// The pod UID, which is optional in paths.
     pub(super) uid: Option<&'a str>,
     /// The container name; empty if the request is for a pod.
-    pub(super) container: &'a str,
+    pub(super) newest_container_id: &'a str,
 }
 
 impl ContainerRef<'_> {
@@ -26,8 +26,8 @@ impl ContainerRef<'_> {
             (POD_NAME_LABEL, self.pod),
         ];
         labels.extend(self.uid.map(|u| (POD_UID_LABEL, u)));
-        if !self.container.is_empty() {
-            labels.push((CONTAINER_NAME_LABEL, self.container));
+        if !self.newest_container_id.is_empty() {
+            labels.push((CONTAINER_NAME_LABEL, self.newest_container_id));
         }
         labels
             .into_iter()
@@ -36,7 +36,7 @@ impl ContainerRef<'_> {
     }
 
     /// Lists the containers of this name, newest first, including containers of an earlier pod with the same name.
-    pub(super) async fn containers(
+    pub(super) async fn list_containers(
         &self,
         runtime: &Runtime,
     ) -> Result<Vec<cri::Container>, ApiError> {
@@ -55,19 +55,19 @@ impl ContainerRef<'_> {
     }
 
     /// The id of the newest container.
-    pub(super) async fn container(&self, runtime: &Runtime) -> Result<String, ApiError> {
-        let newest = self.containers(runtime).await?.into_iter().next();
+    pub(super) async fn newest_container_id(&self, runtime: &Runtime) -> Result<String, ApiError> {
+        let newest = self.list_containers(runtime).await?.into_iter().next();
         let missing = || {
             ApiError::new(
                 Reason::NotFound,
-                format!("container not found ({:?})", self.container),
+                format!("container not found ({:?})", self.newest_container_id),
             )
         };
         newest.map(|c| c.id).ok_or_else(missing)
     }
 
     /// The id of the pod's newest ready sandbox.
-    pub(super) async fn sandbox(&self, runtime: &Runtime) -> Result<String, ApiError> {
+    pub(super) async fn ready_sandbox_id(&self, runtime: &Runtime) -> Result<String, ApiError> {
         let filter = cri::PodSandboxFilter {
             label_selector: self.labels(),
             ..cri::PodSandboxFilter::default()

@@ -36,7 +36,7 @@ const TAIL_LINES_MAX: u64 = 100_000;
 /// The timeout for reading the journal.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The systemd unit of the program that contains the kubelet. A query for `kubelet` also returns its log.
-const OWN_SERVICE: &str = "kontiki";
+const KONTIKI_UNIT: &str = "kontiki";
 
 /// Opens a file or directory in the directory of logs. Links that lead out of it are refused.
 fn open(dir: &Path, path: &str) -> io::Result<File> {
@@ -75,7 +75,7 @@ fn listing(dir: &File) -> io::Result<String> {
 }
 
 /// Returns a body that streams from a reader until the deadline. `process` is killed when the body ends.
-fn streamed(
+fn streaming_body(
     source: impl AsyncRead + Send + Unpin + 'static,
     process: Option<Child>,
     deadline: Option<Instant>,
@@ -95,10 +95,10 @@ fn streamed(
     StreamBody::new(frames).boxed_unsync()
 }
 
-fn file(opened: File) -> Response<Body> {
-    response::content(
+fn file_response(opened: File) -> Response<Body> {
+    response::with_content_type(
         "text/plain; charset=utf-8",
-        streamed(tokio::fs::File::from_std(opened), None, None),
+        streaming_body(tokio::fs::File::from_std(opened), None, None),
     )
 }
 
@@ -123,7 +123,7 @@ pub(super) async fn handle(
         }
         [] => {}
         [file_path] if file_path.contains('/') => {
-            return open(dir, file_path).map(file).map_err(|e| {
+            return open(dir, file_path).map(file_response).map_err(|e| {
                 ApiError::bad_request(format!("query: Invalid value: {file_path:?}: {e}"))
             });
         }
@@ -133,15 +133,15 @@ pub(super) async fn handle(
     let kind = opened.metadata().map_err(|_| not_found())?.file_type();
     if kind.is_dir() {
         let page = listing(&opened).map_err(|_| not_found())?;
-        return Ok(response::content(
+        return Ok(response::with_content_type(
             "text/html; charset=utf-8",
-            response::full(page),
+            response::full_body(page),
         ));
     }
     if !kind.is_file() {
         return Err(not_found());
     }
-    Ok(file(opened))
+    Ok(file_response(opened))
 }
 
 /// The arguments of `journalctl` for the options of a query.
@@ -200,7 +200,7 @@ fn journal_arguments(services: &[&str], query: &Query) -> Result<Vec<String>, Ap
     for service in services {
         out.push(format!("--unit={service}"));
         if *service == "kubelet" {
-            out.push(format!("--unit={OWN_SERVICE}"));
+            out.push(format!("--unit={KONTIKI_UNIT}"));
         }
     }
     Ok(out)
@@ -229,24 +229,24 @@ async fn services(
         first_block.truncate(read.unwrap_or(Ok(0)).unwrap_or(0));
         if !first_block.is_empty() && !first_block.starts_with(b"-- No entries --") {
             let log = io::Cursor::new(first_block).chain(output);
-            return Ok(response::content(
+            return Ok(response::with_content_type(
                 "text/plain;charset=UTF-8",
-                streamed(log, Some(journal), Some(deadline)),
+                streaming_body(log, Some(journal), Some(deadline)),
             ));
         }
     }
-    let own_service = services.contains(&"kubelet").then_some(OWN_SERVICE);
-    let names = services.iter().copied().chain(own_service);
+    let kontiki_unit = services.contains(&"kubelet").then_some(KONTIKI_UNIT);
+    let names = services.iter().copied().chain(kontiki_unit);
     let mut files = names.flat_map(|s| [s.to_owned(), format!("{s}.log"), format!("{s}/{s}.log")]);
     let found = files.find_map(|path| {
         let opened = open(dir, &path).ok()?;
         opened.metadata().ok()?.is_file().then_some(opened)
     });
     match found {
-        Some(opened) => Ok(file(opened)),
-        None => Ok(response::content(
+        Some(opened) => Ok(file_response(opened)),
+        None => Ok(response::with_content_type(
             "text/plain;charset=UTF-8",
-            response::full(format!("\nlog not found for {}\n", services.join(", "))),
+            response::full_body(format!("\nlog not found for {}\n", services.join(", "))),
         )),
     }
 }
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_a_query_cannot_become_others_of_the_program() {
+    fn a_query_cannot_inject_journalctl_options() {
         let arguments = |services: &[&str], query: &str| {
             let all = journal_arguments(services, &Query::parse(Some(query)));
             all.map(|a| a.join(" ")).map_err(|e| e.0.message)

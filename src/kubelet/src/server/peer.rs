@@ -14,7 +14,7 @@ const API_SERVER_USER: &str = "kube-apiserver-kubelet-client";
 pub(super) struct Peer(Option<(UserInfo, Timestamp)>);
 
 impl Peer {
-    pub(super) fn of(certificates: Option<&[CertificateDer<'_>]>) -> Peer {
+    pub(super) fn from_certificates(certificates: Option<&[CertificateDer<'_>]>) -> Peer {
         let first = certificates.and_then(<[_]>::first);
         Peer(first.and_then(|certificate| {
             let subject = Subject::from_certificate(certificate).ok()?;
@@ -35,7 +35,7 @@ impl Peer {
 /// Whether the user of a certificate is the API server or in the group `system:masters`. Both have full access without a
 /// SubjectAccessReview, so even while no API server is available.
 pub(super) fn is_privileged(user: &UserInfo) -> bool {
-    user.name == API_SERVER_USER || user.is_in(MASTERS)
+    user.name == API_SERVER_USER || user.is_in_group(MASTERS)
 }
 
 fn user(subject: Subject) -> UserInfo {

@@ -58,13 +58,13 @@ pub(super) async fn tunnel(client: ClientSocket, runtime: TokioIo<Upgraded>) {
 }
 
 /// The error and data streams of the port at this index.
-fn streams(index: usize) -> (u32, u32) {
+fn stream_ids(index: usize) -> (u32, u32) {
     let first = u32::try_from(4 * index + 1).expect("there are few ports");
     (first, first + 2)
 }
 
 /// Forwards ports over channels: 2i for the data of port i, 2i+1 for its errors. The first message of each has the port number.
-pub(super) async fn channels(
+pub(super) async fn forward_channels(
     client: ClientSocket,
     protocol: ChannelProtocol,
     runtime: RuntimeStreams,
@@ -73,7 +73,7 @@ pub(super) async fn channels(
     let (mut to_runtime, mut from_runtime) = runtime.split();
     let (mut to_client, mut from_client) = client.split();
     for (index, port) in ports.iter().enumerate() {
-        let (errors, data) = streams(index);
+        let (errors, data) = stream_ids(index);
         for (stream, name) in [(errors, "error"), (data, "data")] {
             let headers = vec![
                 ("streamtype", name.to_owned()),
@@ -91,7 +91,7 @@ pub(super) async fn channels(
         for channel in [2 * index, 2 * index + 1] {
             let channel = u8::try_from(channel).expect("the number of ports is bounded");
             if to_client
-                .send(protocol.message(channel, &port.to_le_bytes()))
+                .send(protocol.encode(channel, &port.to_le_bytes()))
                 .await
                 .is_err()
             {
@@ -100,9 +100,9 @@ pub(super) async fn channels(
         }
     }
     let count = ports.len();
-    let (pings, pinged) = mpsc::channel(PINGS_MAX);
+    let (pings, pending_pings) = mpsc::channel(PINGS_MAX);
     tokio::select! {
-        () = forward_input(&mut from_client, protocol, &mut to_runtime, count, pinged) => {}
+        () = forward_input(&mut from_client, protocol, &mut to_runtime, count, pending_pings) => {}
         () = forward_output(&mut from_runtime, protocol, &mut to_client, count, &pings) => {}
     }
     close(to_client, from_client).await;
@@ -113,10 +113,10 @@ async fn forward_input(
     protocol: ChannelProtocol,
     to: &mut (impl SinkExt<Frame> + Unpin),
     port_count: usize,
-    mut pinged: mpsc::Receiver<u32>,
+    mut pending_pings: mpsc::Receiver<u32>,
 ) {
-    while let Some(message) = next_message(from, to, &mut pinged).await {
-        let (channel, data, last) = match protocol.read(message) {
+    while let Some(message) = next_message(from, to, &mut pending_pings).await {
+        let (channel, data, last) = match protocol.decode(message) {
             Some(ChannelMessage::Data(channel, data)) => (channel, data, false),
             Some(ChannelMessage::CloseChannel(channel)) => (channel, Bytes::new(), true),
             Some(ChannelMessage::Empty) => continue,
@@ -128,7 +128,7 @@ async fn forward_input(
         }
         if to
             .send(Frame::Data {
-                stream: streams(index).1,
+                stream: stream_ids(index).1,
                 last,
                 data,
             })
@@ -149,7 +149,7 @@ async fn forward_output(
     pings: &mpsc::Sender<u32>,
 ) {
     let mut open: HashSet<u32> = (0..port_count)
-        .flat_map(|index| <[u32; 2]>::from(streams(index)))
+        .flat_map(|index| <[u32; 2]>::from(stream_ids(index)))
         .collect();
     while !open.is_empty() {
         let (stream, last, data) = match from.next().await {
@@ -169,7 +169,7 @@ async fn forward_output(
         let (index, is_errors) = ((stream - 1) / 4, (stream - 1) % 4 == 0);
         let channel =
             u8::try_from(2 * index + u32::from(is_errors)).expect("the number of ports is bounded");
-        if !data.is_empty() && to.send(protocol.message(channel, &data)).await.is_err() {
+        if !data.is_empty() && to.send(protocol.encode(channel, &data)).await.is_err() {
             return;
         }
         if last {
@@ -251,11 +251,11 @@ mod tests {
     #[tokio::test]
     async fn pings_of_the_runtime_are_answered() {
         let v4 = choose(std::iter::once("v4.channel.k8s.io")).expect("known");
-        let (pings, pinged) = mpsc::channel(PINGS_MAX);
+        let (pings, pending_pings) = mpsc::channel(PINGS_MAX);
         let mut from_runtime = stream::iter([2, 3, 4].map(|id| Ok(Frame::Ping { id })));
         forward_output(&mut from_runtime, v4, &mut sink::drain(), 1, &pings).await;
         let mut answers: Vec<Frame> = Vec::new();
-        forward_input(&mut stream::empty(), v4, &mut answers, 1, pinged).await;
+        forward_input(&mut stream::empty(), v4, &mut answers, 1, pending_pings).await;
         assert_eq!(answers, [2, 4].map(|id| Frame::Ping { id }));
     }
 }

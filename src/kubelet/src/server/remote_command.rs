@@ -53,13 +53,13 @@ impl RequestedStreams {
     }
 
     /// The channel of a stream.
-    fn channel(self, stream: u32) -> Option<u8> {
+    fn channel_of_stream(self, stream: u32) -> Option<u8> {
         let index = usize::try_from(stream.checked_sub(1)? / 2).ok()?;
         self.list().get(index).map(|(channel, _)| *channel)
     }
 
     /// The stream of a channel that clients can write to.
-    fn input(self, channel: u8) -> Option<u32> {
+    fn input_stream_id(self, channel: u8) -> Option<u32> {
         if !matches!(channel, channels::STDIN | channels::RESIZE) {
             return None;
         }
@@ -113,15 +113,15 @@ pub(super) async fn run(
         _ => channels::ERROR,
     };
     if to_client
-        .send(protocol.message(first_channel, b""))
+        .send(protocol.encode(first_channel, b""))
         .await
         .is_err()
     {
         return;
     }
-    let (pings, pinged) = mpsc::channel(PINGS_MAX);
+    let (pings, pending_pings) = mpsc::channel(PINGS_MAX);
     let is_complete = tokio::select! {
-        () = forward_input(&mut from_client, protocol, &mut to_runtime, streams, pinged) => false,
+        () = forward_input(&mut from_client, protocol, &mut to_runtime, streams, pending_pings) => false,
         complete = forward_output(&mut from_runtime, protocol, &mut to_client, streams, &pings) => complete,
     };
     if is_complete {
@@ -141,12 +141,12 @@ pub(super) fn queue_ping(pings: &mpsc::Sender<u32>, id: u32) {
 pub(super) async fn next_message(
     from: &mut (impl Stream<Item = Result<Message, tungstenite::Error>> + Unpin),
     to: &mut (impl SinkExt<Frame> + Unpin),
-    pinged: &mut mpsc::Receiver<u32>,
+    pending_pings: &mut mpsc::Receiver<u32>,
 ) -> Option<Message> {
     loop {
         tokio::select! {
             biased;
-            Some(id) = pinged.recv() => to.send(Frame::Ping { id }).await.ok()?,
+            Some(id) = pending_pings.recv() => to.send(Frame::Ping { id }).await.ok()?,
             message = from.next() => return message?.ok(),
         }
     }
@@ -158,17 +158,17 @@ async fn forward_input(
     protocol: ChannelProtocol,
     to: &mut (impl SinkExt<Frame> + Unpin),
     streams: RequestedStreams,
-    mut pinged: mpsc::Receiver<u32>,
+    mut pending_pings: mpsc::Receiver<u32>,
 ) {
     let mut stdin_closed = false;
-    while let Some(message) = next_message(from, to, &mut pinged).await {
-        let (channel, data, last) = match protocol.read(message) {
+    while let Some(message) = next_message(from, to, &mut pending_pings).await {
+        let (channel, data, last) = match protocol.decode(message) {
             Some(ChannelMessage::Data(channel, data)) => (channel, data, false),
             Some(ChannelMessage::CloseChannel(channel)) => (channel, Bytes::new(), true),
             Some(ChannelMessage::Empty) => continue,
             Some(ChannelMessage::Disconnect) | None => return,
         };
-        let Some(stream) = streams.input(channel) else {
+        let Some(stream) = streams.input_stream_id(channel) else {
             continue;
         };
         if channel == channels::STDIN {
@@ -197,12 +197,12 @@ async fn forward_output(
     loop {
         match from.next().await {
             Some(Ok(Frame::Data { stream, data, .. })) if !data.is_empty() => {
-                let channel = streams.channel(stream);
+                let channel = streams.channel_of_stream(stream);
                 if channel == Some(channels::ERROR) {
-                    let room_bytes = STATUS_BYTES_MAX - status.len();
-                    status.extend_from_slice(&data[..data.len().min(room_bytes)]);
+                    let free_bytes = STATUS_BYTES_MAX - status.len();
+                    status.extend_from_slice(&data[..data.len().min(free_bytes)]);
                 } else if let Some(c @ (channels::STDOUT | channels::STDERR)) = channel
-                    && to.send(protocol.message(c, &data)).await.is_err()
+                    && to.send(protocol.encode(c, &data)).await.is_err()
                 {
                     return false;
                 }
@@ -218,9 +218,9 @@ async fn forward_output(
     } else {
         status.freeze()
     };
-    match protocol.result(status) {
+    match protocol.encode_status(status) {
         Some(result) => to
-            .send(protocol.message(channels::ERROR, &result))
+            .send(protocol.encode(channels::ERROR, &result))
             .await
             .is_ok(),
         None => true,
@@ -280,19 +280,22 @@ mod tests {
         );
         assert_eq!(
             (
-                TTY.channel(1),
-                TTY.channel(5),
-                TTY.channel(9),
-                TTY.channel(0)
+                TTY.channel_of_stream(1),
+                TTY.channel_of_stream(5),
+                TTY.channel_of_stream(9),
+                TTY.channel_of_stream(0)
             ),
             (Some(3), Some(1), None, None)
         );
         assert_eq!(
-            (TTY.input(channels::STDIN), TTY.input(channels::RESIZE)),
+            (
+                TTY.input_stream_id(channels::STDIN),
+                TTY.input_stream_id(channels::RESIZE)
+            ),
             (Some(3), Some(7))
         );
         assert_eq!(
-            TTY.input(channels::STDOUT),
+            TTY.input_stream_id(channels::STDOUT),
             None,
             "clients cannot write to output streams"
         );

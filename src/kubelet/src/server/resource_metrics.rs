@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::group_usage::{CgroupSample, CgroupScope};
+use super::cgroup_usage::{CgroupSample, CgroupScope};
 use super::stats::{NodeUsage, seconds};
 
 /// Reads the value of a metric.
@@ -34,42 +34,42 @@ pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String 
         node_usage.swap_bytes.to_string(),
     ];
     let groups_in = |scope| groups.iter().filter(move |g| g.scope == scope);
-    for ((name, kind, value), node_values) in METRICS.into_iter().zip(node_values) {
+    for ((name, kind, value), node_value) in METRICS.into_iter().zip(node_values) {
         write(format_args!(
-            "# TYPE node_{name} {kind}\nnode_{name} {node_values} {time_ms}\n"
+            "# TYPE node_{name} {kind}\nnode_{name} {node_value} {time_ms}\n"
         ));
         write(format_args!("# TYPE container_{name} {kind}\n"));
         for g in groups_in(CgroupScope::Container) {
-            let [c, ns, p] = &g.owner;
+            let [container, namespace, pod] = &g.container_namespace_pod;
             write(format_args!(
-                "container_{name}{{container=\"{c}\",namespace=\"{ns}\",pod=\"{p}\"}} {} {time_ms}\n",
+                "container_{name}{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\"}} {} {time_ms}\n",
                 value(g)
             ));
         }
         write(format_args!("# TYPE pod_{name} {kind}\n"));
         for g in groups_in(CgroupScope::Pod) {
-            let [_, ns, p] = &g.owner;
+            let [_, namespace, pod] = &g.container_namespace_pod;
             write(format_args!(
-                "pod_{name}{{namespace=\"{ns}\",pod=\"{p}\"}} {} {time_ms}\n",
+                "pod_{name}{{namespace=\"{namespace}\",pod=\"{pod}\"}} {} {time_ms}\n",
                 value(g)
             ));
         }
     }
     write(format_args!("# TYPE container_swap_limit_bytes gauge\n"));
     for g in groups_in(CgroupScope::Container) {
-        let [c, ns, p] = &g.owner;
+        let [container, namespace, pod] = &g.container_namespace_pod;
         if let Some(limit) = g.usage.swap_limit_bytes {
             write(format_args!(
-                "container_swap_limit_bytes{{container=\"{c}\",namespace=\"{ns}\",pod=\"{p}\"}} {limit} {time_ms}\n"
+                "container_swap_limit_bytes{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\"}} {limit} {time_ms}\n"
             ));
         }
     }
     write(format_args!("# TYPE container_start_time_seconds gauge\n"));
     for g in groups_in(CgroupScope::Container) {
-        let [c, ns, p] = &g.owner;
+        let [container, namespace, pod] = &g.container_namespace_pod;
         let nanos = u64::try_from(g.created_nanos.unwrap_or(0)).unwrap_or(0);
         write(format_args!(
-            "container_start_time_seconds{{container=\"{c}\",namespace=\"{ns}\",pod=\"{p}\"}} {}\n",
+            "container_start_time_seconds{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\"}} {}\n",
             seconds(nanos)
         ));
     }

@@ -6,7 +6,7 @@ use http::{Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use kontiki_api::{ApiError, Reason};
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use serde_json::Value;
 
 use crate::cri::RuntimeError;
@@ -15,14 +15,14 @@ use crate::cri::RuntimeError;
 pub(super) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
 /// Returns a body with fixed content.
-pub(super) fn full(bytes: impl Into<Bytes>) -> Body {
+pub(super) fn full_body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into())
         .map_err(|never| match never {})
         .boxed_unsync()
 }
 
 /// A response with this content type.
-pub(super) fn content(content_type: &'static str, body: Body) -> Response<Body> {
+pub(super) fn with_content_type(content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response
         .headers_mut()
@@ -32,7 +32,7 @@ pub(super) fn content(content_type: &'static str, body: Body) -> Response<Body> 
 
 /// A JSON response.
 pub(super) fn json(value: &Value) -> Response<Body> {
-    content("application/json", full(value.to_string()))
+    with_content_type("application/json", full_body(value.to_string()))
 }
 
 /// An error as a `Status`.
@@ -51,5 +51,5 @@ pub(super) fn error(e: &ApiError) -> Response<Body> {
 
 /// The API error for a failed call to the runtime.
 pub(super) fn runtime_error(e: &RuntimeError) -> ApiError {
-    ApiError::internal(chain(e))
+    ApiError::internal(error_chain(e))
 }

@@ -14,8 +14,8 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use super::access::AccessControl;
+use super::cgroup_usage::StatsSources;
 use super::containers::ContainerRef;
-use super::group_usage::StatsSources;
 use super::peer::Peer;
 use super::query::Query;
 use super::response::{self, Body};
@@ -46,7 +46,7 @@ pub(super) fn requests_metric(metrics: &Metrics) -> Family<RequestLabels, Counte
 pub(super) struct ServerState {
     pub(super) node_name: String,
     pub(super) access: AccessControl,
-    pub(super) node: StatsSources,
+    pub(super) stats_sources: StatsSources,
     pub(super) runtime: Runtime,
     pub(super) pods: Arc<dyn PodLister>,
     pub(super) tasks: Tasks,
@@ -54,8 +54,8 @@ pub(super) struct ServerState {
     pub(super) probe_metrics: Metrics,
     /// The response body of `/configz`.
     pub(super) configuration: Value,
-    pub(super) requests: Family<RequestLabels, Counter>,
-    pub(super) streams: Arc<Semaphore>,
+    pub(super) request_counter: Family<RequestLabels, Counter>,
+    pub(super) stream_permits: Arc<Semaphore>,
 }
 
 /// The handler of a path.
@@ -72,12 +72,12 @@ enum Route<'a> {
     /// `/logs`, with the remaining path.
     NodeLogs(&'a str),
     Summary,
-    Logs(ContainerRef<'a>),
+    ContainerLogs(ContainerRef<'a>),
     Stream(StreamKind, ContainerRef<'a>),
 }
 
 impl<'a> Route<'a> {
-    fn of(path: &'a str) -> Option<Route<'a>> {
+    fn parse(path: &'a str) -> Option<Route<'a>> {
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         let container_ref = |has_container: bool| -> Option<ContainerRef<'a>> {
             let (namespace, pod, uid, container) = match (parts.get(1..)?, has_container) {
@@ -91,7 +91,7 @@ impl<'a> Route<'a> {
                 namespace,
                 pod,
                 uid,
-                container,
+                newest_container_id: container,
             })
         };
         Some(match (parts[0], &parts[1..]) {
@@ -105,7 +105,7 @@ impl<'a> Route<'a> {
             ("configz", []) => Route::Configuration,
             ("logs", _) => Route::NodeLogs(path.trim_start_matches('/').strip_prefix("logs")?),
             ("stats", ["summary"]) => Route::Summary,
-            ("containerLogs", [_, _, _]) => Route::Logs(container_ref(true)?),
+            ("containerLogs", [_, _, _]) => Route::ContainerLogs(container_ref(true)?),
             ("exec", _) => Route::Stream(StreamKind::Exec, container_ref(true)?),
             ("attach", _) => Route::Stream(StreamKind::Attach, container_ref(true)?),
             ("portForward", _) => Route::Stream(StreamKind::PortForward, container_ref(false)?),
@@ -125,7 +125,7 @@ impl<'a> Route<'a> {
             Route::Configuration => "configz",
             Route::NodeLogs(_) => "logs",
             Route::Summary => "stats",
-            Route::Logs(_) => "containerLogs",
+            Route::ContainerLogs(_) => "containerLogs",
             Route::Stream(StreamKind::Exec, _) => "exec",
             Route::Stream(StreamKind::Attach, _) => "attach",
             Route::Stream(StreamKind::PortForward, _) => "portForward",
@@ -148,7 +148,7 @@ pub(super) async fn handle(
     req: Request<Incoming>,
 ) -> Response<Body> {
     let path = req.uri().path().to_owned();
-    let route = Route::of(&path);
+    let route = Route::parse(&path);
     let is_stream = matches!(route, Some(Route::Stream(..)));
     let (method, headers) = (req.method(), req.headers());
     let access = &state.access;
@@ -171,7 +171,7 @@ pub(super) async fn handle(
         path: route.map_or("", Route::label),
         code: response.status().as_u16(),
     };
-    state.requests.get_or_create(&labels).inc();
+    state.request_counter.get_or_create(&labels).inc();
     if response.status() == StatusCode::INTERNAL_SERVER_ERROR {
         tracing::debug!(path, "a request failed");
     }
@@ -179,9 +179,9 @@ pub(super) async fn handle(
 }
 
 fn prometheus(text: String) -> Response<Body> {
-    response::content(
+    response::with_content_type(
         "text/plain; version=0.0.4; charset=utf-8",
-        response::full(text),
+        response::full_body(text),
     )
 }
 
@@ -192,9 +192,9 @@ async fn dispatch(
 ) -> Result<Response<Body>, ApiError> {
     let query = Query::parse(req.uri().query());
     match route {
-        Route::Health => Ok(response::content(
+        Route::Health => Ok(response::with_content_type(
             "text/plain; charset=utf-8",
-            response::full("ok"),
+            response::full_body("ok"),
         )),
         Route::Pods => Ok(response::json(&stats::pod_list(
             &state.pods.list().unwrap_or_default(),
@@ -202,27 +202,27 @@ async fn dispatch(
         Route::RunningPods => stats::running_pods(&state.runtime)
             .await
             .map(|v| response::json(&v)),
-        Route::Metrics => Ok(response::content(
+        Route::Metrics => Ok(response::with_content_type(
             metrics::CONTENT_TYPE,
-            response::full(state.metrics.encode()),
+            response::full_body(state.metrics.encode()),
         )),
         Route::ResourceMetrics => {
-            let groups = state.node.read(&state.runtime).await?;
-            let node = stats::NodeUsage::read(&state.node.root_dir);
+            let groups = state.stats_sources.sample_cgroups(&state.runtime).await?;
+            let node = stats::NodeUsage::read(&state.stats_sources.root_dir);
             Ok(prometheus(resource_metrics::encode(&groups, &node)))
         }
         Route::CadvisorMetrics => {
-            let groups = state.node.read(&state.runtime).await?;
-            Ok(prometheus(cadvisor::encode(&state.node, &groups)))
+            let groups = state.stats_sources.sample_cgroups(&state.runtime).await?;
+            Ok(prometheus(cadvisor::encode(&state.stats_sources, &groups)))
         }
-        Route::ProbeMetrics => Ok(response::content(
+        Route::ProbeMetrics => Ok(response::with_content_type(
             metrics::CONTENT_TYPE,
-            response::full(state.probe_metrics.encode()),
+            response::full_body(state.probe_metrics.encode()),
         )),
         Route::Configuration => Ok(response::json(&state.configuration)),
         Route::NodeLogs(path) => node_logs::handle(node_logs::LOG_DIR.as_ref(), path, &query).await,
         Route::Summary => Ok(response::json(&summary(state, &query).await?)),
-        Route::Logs(container) => container_logs::handle(state, container, &query).await,
+        Route::ContainerLogs(container) => container_logs::handle(state, container, &query).await,
         Route::Stream(kind, container) => {
             streams::handle(state, kind, container, &query, req).await
         }
@@ -232,15 +232,15 @@ async fn dispatch(
 /// `/stats/summary`. With `only_cpu_and_memory` no directory is read.
 async fn summary(state: &ServerState, query: &Query) -> Result<Value, ApiError> {
     let usage = stats::usage(&state.runtime).await?;
-    let node_usage = stats::NodeUsage::read(&state.node.root_dir);
+    let node_usage = stats::NodeUsage::read(&state.stats_sources.root_dir);
     let mut summary = stats::summary(&state.node_name, &usage, &node_usage);
-    let groups = state.node.read(&state.runtime).await?;
-    summary_details::add_cgroup_stats(&mut summary, &state.node, &groups);
+    let groups = state.stats_sources.sample_cgroups(&state.runtime).await?;
+    summary_details::add_cgroup_stats(&mut summary, &state.stats_sources, &groups);
     if query.flag("only_cpu_and_memory") {
         return Ok(summary);
     }
     let images_dir = state.runtime.images_dir().await;
-    let node = state.node.clone();
+    let node = state.stats_sources.clone();
     let measured = tokio::task::spawn_blocking(move || {
         summary_details::add_filesystem_stats(&mut summary, &node, images_dir.as_deref());
         summary
@@ -258,14 +258,14 @@ mod tests {
             namespace: "n",
             pod: "p",
             uid: None,
-            container: "c",
+            newest_container_id: "c",
         };
         assert_eq!(
-            Route::of("/containerLogs/n/p/c"),
-            Some(Route::Logs(container))
+            Route::parse("/containerLogs/n/p/c"),
+            Some(Route::ContainerLogs(container))
         );
         assert_eq!(
-            Route::of("/exec/n/p/c"),
+            Route::parse("/exec/n/p/c"),
             Some(Route::Stream(StreamKind::Exec, container))
         );
         let with_uid = ContainerRef {
@@ -273,21 +273,21 @@ mod tests {
             ..container
         };
         assert_eq!(
-            Route::of("/attach/n/p/u/c"),
+            Route::parse("/attach/n/p/u/c"),
             Some(Route::Stream(StreamKind::Attach, with_uid))
         );
         let pod = ContainerRef {
-            container: "",
+            newest_container_id: "",
             ..container
         };
         assert_eq!(
-            Route::of("/portForward/n/p"),
+            Route::parse("/portForward/n/p"),
             Some(Route::Stream(StreamKind::PortForward, pod))
         );
-        assert_eq!(Route::of("/runningpods/"), Some(Route::RunningPods));
-        let cadvisor = Route::of("/metrics/cadvisor");
+        assert_eq!(Route::parse("/runningpods/"), Some(Route::RunningPods));
+        let cadvisor = Route::parse("/metrics/cadvisor");
         assert_eq!(cadvisor, Some(Route::CadvisorMetrics));
-        let log = Route::of("/logs/app/x.log");
+        let log = Route::parse("/logs/app/x.log");
         assert_eq!(log, Some(Route::NodeLogs("/app/x.log")));
         for wrong in [
             "/",
@@ -298,7 +298,7 @@ mod tests {
             "/stats",
             "/pods/x",
         ] {
-            assert_eq!(Route::of(wrong), None, "{wrong}");
+            assert_eq!(Route::parse(wrong), None, "{wrong}");
         }
         assert!(!Route::Pods.allows(&Method::DELETE));
     }

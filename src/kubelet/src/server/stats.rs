@@ -175,7 +175,7 @@ pub(super) struct NodeUsage {
 }
 
 /// The value of a line such as `MemTotal:  16 kB`, or of `btime 123`.
-fn field(text: &str, name: &str) -> u64 {
+fn proc_field(text: &str, name: &str) -> u64 {
     let line = text.lines().find_map(|l| l.strip_prefix(name));
     line.and_then(|l| l.split_whitespace().next())
         .and_then(|n| n.parse().ok())
@@ -213,13 +213,14 @@ impl NodeUsage {
             .filter(|(i, _)| !matches!(i, 3 | 4))
             .filter_map(|(_, n)| n.parse::<u64>().ok());
         NodeUsage {
-            booted_nanos: i64::try_from(field(stat, "btime "))
+            booted_nanos: i64::try_from(proc_field(stat, "btime "))
                 .unwrap_or(0)
                 .saturating_mul(1_000_000_000),
             cpu_nanos: busy.sum::<u64>() * (1_000_000_000 / TICKS_PER_SECOND),
-            memory_bytes: field(meminfo, "MemTotal:") * 1024,
-            available_bytes: field(meminfo, "MemAvailable:") * 1024,
-            swap_bytes: field(meminfo, "SwapTotal:").saturating_sub(field(meminfo, "SwapFree:"))
+            memory_bytes: proc_field(meminfo, "MemTotal:") * 1024,
+            available_bytes: proc_field(meminfo, "MemAvailable:") * 1024,
+            swap_bytes: proc_field(meminfo, "SwapTotal:")
+                .saturating_sub(proc_field(meminfo, "SwapFree:"))
                 * 1024,
             ..NodeUsage::default()
         }
@@ -230,13 +231,13 @@ impl NodeUsage {
     }
 }
 
-fn time(nanos: i64) -> String {
+fn format_time(nanos: i64) -> String {
     let t = Timestamp::from_nanosecond(i128::from(nanos)).unwrap_or(Timestamp::UNIX_EPOCH);
     format!("{t:.0}")
 }
 
 /// Builds a JSON object, omitting unknown values.
-fn known(pairs: &[(&str, Option<u64>)]) -> Value {
+fn object_of_present_values(pairs: &[(&str, Option<u64>)]) -> Value {
     pairs
         .iter()
         .filter_map(|(k, v)| Some(((*k).to_owned(), Value::from((*v)?))))
@@ -244,9 +245,9 @@ fn known(pairs: &[(&str, Option<u64>)]) -> Value {
         .into()
 }
 
-fn timed(nanos: i64, pairs: &[(&str, Option<u64>)]) -> Value {
-    let mut v = known(pairs);
-    v["time"] = time(nanos).into();
+fn object_with_time(nanos: i64, pairs: &[(&str, Option<u64>)]) -> Value {
+    let mut v = object_of_present_values(pairs);
+    v["time"] = format_time(nanos).into();
     v
 }
 
@@ -272,24 +273,24 @@ pub(super) fn summary(node_name: &str, usage: &[ContainerUsage], node_usage: &No
     let container = |u: &&ContainerUsage| {
         json!({
             "name": u.container,
-            "startTime": time(u.started_nanos),
-            "cpu": timed(u.measured_nanos, &[("usageNanoCores", u.cpu_nano_cores), ("usageCoreNanoSeconds", u.cpu_nanos)]),
-            "memory": timed(u.measured_nanos, &[
+            "startTime": format_time(u.started_nanos),
+            "cpu": object_with_time(u.measured_nanos, &[("usageNanoCores", u.cpu_nano_cores), ("usageCoreNanoSeconds", u.cpu_nanos)]),
+            "memory": object_with_time(u.measured_nanos, &[
                 ("workingSetBytes", u.working_set_bytes), ("usageBytes", u.usage_bytes), ("rssBytes", u.rss_bytes),
             ]),
-            "rootfs": timed(u.measured_nanos, &[("usedBytes", u.rootfs_bytes), ("inodesUsed", u.rootfs_inodes)]),
+            "rootfs": object_with_time(u.measured_nanos, &[("usedBytes", u.rootfs_bytes), ("inodesUsed", u.rootfs_inodes)]),
         })
     };
     let pod = |([namespace, name, uid], members): ([&str; 3], Vec<&ContainerUsage>)| {
         let measured = members.iter().map(|u| u.measured_nanos).max().unwrap_or(0);
         json!({
             "podRef": {"name": name, "namespace": namespace, "uid": uid},
-            "startTime": time(members.iter().map(|u| u.started_nanos).min().unwrap_or(0)),
+            "startTime": format_time(members.iter().map(|u| u.started_nanos).min().unwrap_or(0)),
             "containers": members.iter().map(container).collect::<Vec<_>>(),
-            "cpu": timed(measured, &[
+            "cpu": object_with_time(measured, &[
                 ("usageNanoCores", sum(&members, |u| u.cpu_nano_cores)), ("usageCoreNanoSeconds", sum(&members, |u| u.cpu_nanos)),
             ]),
-            "memory": timed(measured, &[
+            "memory": object_with_time(measured, &[
                 ("workingSetBytes", sum(&members, |u| u.working_set_bytes)), ("usageBytes", sum(&members, |u| u.usage_bytes)),
             ]),
         })
@@ -300,12 +301,12 @@ pub(super) fn summary(node_name: &str, usage: &[ContainerUsage], node_usage: &No
     json!({
         "node": {
             "nodeName": node_name,
-            "startTime": time(node_usage.booted_nanos),
-            "cpu": timed(node_usage.measured_nanos, &[("usageCoreNanoSeconds", Some(node_usage.cpu_nanos))]),
-            "memory": timed(node_usage.measured_nanos, &[
+            "startTime": format_time(node_usage.booted_nanos),
+            "cpu": object_with_time(node_usage.measured_nanos, &[("usageCoreNanoSeconds", Some(node_usage.cpu_nanos))]),
+            "memory": object_with_time(node_usage.measured_nanos, &[
                 ("availableBytes", Some(node_usage.available_bytes)), ("workingSetBytes", Some(node_usage.working_set_bytes())),
             ]),
-            "fs": timed(node_usage.measured_nanos, &[
+            "fs": object_with_time(node_usage.measured_nanos, &[
                 ("availableBytes", Some(node_usage.fs_available_bytes)), ("capacityBytes", Some(node_usage.fs_bytes)), ("usedBytes", Some(used)),
                 ("inodes", Some(node_usage.fs_inodes)), ("inodesFree", Some(node_usage.fs_inodes_free)),
             ]),

@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, Collected, Empty, Limited};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use kontiki_api::ApiError;
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use tokio::net::TcpStream;
 
 use super::spdy;
@@ -42,10 +42,10 @@ pub(super) async fn connect(
     }
 }
 
-fn failed(e: &(dyn std::error::Error + 'static)) -> ApiError {
+fn streaming_error(e: &(dyn std::error::Error + 'static)) -> ApiError {
     ApiError::internal(format!(
         "the container runtime's streaming server: {}",
-        chain(e)
+        error_chain(e)
     ))
 }
 
@@ -54,7 +54,7 @@ async fn upgrade(
     protocols: &[HeaderValue],
     tasks: &Tasks,
 ) -> Result<RuntimeConnection, ApiError> {
-    let uri: Uri = url.parse().map_err(|e| failed(&e))?;
+    let uri: Uri = url.parse().map_err(|e| streaming_error(&e))?;
     let (Some("http"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
         return Err(ApiError::internal(format!(
             "the container runtime returned the streaming URL {url}, but only http is supported"
@@ -62,11 +62,11 @@ async fn upgrade(
     };
     let tcp = TcpStream::connect((authority.host(), authority.port_u16().unwrap_or(80)))
         .await
-        .map_err(|e| failed(&e))?;
-    tcp.set_nodelay(true).map_err(|e| failed(&e))?;
+        .map_err(|e| streaming_error(&e))?;
+    tcp.set_nodelay(true).map_err(|e| streaming_error(&e))?;
     let (mut sender, conn) = hyper::client::conn::http1::handshake(TokioIo::new(tcp))
         .await
-        .map_err(|e| failed(&e))?;
+        .map_err(|e| streaming_error(&e))?;
     tasks.spawn_transient("runtime stream", async move {
         if let Err(e) = conn.with_upgrades().await {
             tracing::debug!(error = %e, "a stream to the runtime failed");
@@ -85,8 +85,11 @@ async fn upgrade(
     }
     let request = request
         .body(Empty::<Bytes>::new())
-        .map_err(|e| failed(&e))?;
-    let mut response = sender.send_request(request).await.map_err(|e| failed(&e))?;
+        .map_err(|e| streaming_error(&e))?;
+    let mut response = sender
+        .send_request(request)
+        .await
+        .map_err(|e| streaming_error(&e))?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         let status = response.status();
         let body = Limited::new(response.into_body(), ERROR_BYTES_MAX)
@@ -101,7 +104,7 @@ async fn upgrade(
     }
     let upgraded = hyper::upgrade::on(&mut response)
         .await
-        .map_err(|e| failed(&e))?;
+        .map_err(|e| streaming_error(&e))?;
     Ok(RuntimeConnection {
         headers: std::mem::take(response.headers_mut()),
         io: TokioIo::new(upgraded),

@@ -176,7 +176,7 @@ async fn runtime_url(
             if cmd.is_empty() {
                 return Err(ApiError::bad_request("you must specify a command"));
             }
-            let container_id = container.container(runtime).await?;
+            let container_id = container.newest_container_id(runtime).await?;
             runtime
                 .exec(cri::ExecRequest {
                     container_id,
@@ -190,7 +190,7 @@ async fn runtime_url(
                 .map(|a| a.url)
         }
         StreamKind::Attach => {
-            let container_id = container.container(runtime).await?;
+            let container_id = container.newest_container_id(runtime).await?;
             runtime
                 .attach(cri::AttachRequest {
                     container_id,
@@ -203,7 +203,7 @@ async fn runtime_url(
                 .map(|a| a.url)
         }
         StreamKind::PortForward => {
-            let pod_sandbox_id = container.sandbox(runtime).await?;
+            let pod_sandbox_id = container.ready_sandbox_id(runtime).await?;
             runtime
                 .port_forward(cri::PortForwardRequest {
                     pod_sandbox_id,
@@ -216,8 +216,8 @@ async fn runtime_url(
     url.map_err(|e| runtime_error(&e))
 }
 
-fn switching(upgrade: &'static str) -> Response<Body> {
-    let mut response = Response::new(response::full(""));
+fn switching_protocols(upgrade: &'static str) -> Response<Body> {
+    let mut response = Response::new(response::full_body(""));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     response
         .headers_mut()
@@ -229,7 +229,7 @@ fn switching(upgrade: &'static str) -> Response<Body> {
 }
 
 fn switching_to_websocket(key: &HeaderValue, protocol: &str) -> Response<Body> {
-    let mut response = switching("websocket");
+    let mut response = switching_protocols("websocket");
     let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()))
         .expect("base64 is a header's value");
     response.headers_mut().insert(SEC_WEBSOCKET_ACCEPT, accept);
@@ -264,7 +264,7 @@ pub(super) async fn handle(
     };
     let too_many = || ApiError::too_many_requests("too many streams are open on this node", 1);
     let permit = state
-        .streams
+        .stream_permits
         .clone()
         .try_acquire_owned()
         .map_err(|_| too_many())?;
@@ -298,7 +298,7 @@ pub(super) async fn handle(
     };
     let response = match key {
         None => {
-            let mut r = switching(spdy::NAME);
+            let mut r = switching_protocols(spdy::NAME);
             r.headers_mut().extend(
                 headers
                     .remove(PROTOCOL_HEADER)
@@ -330,7 +330,7 @@ pub(super) async fn handle(
                     let runtime = Framed::new(io, Codec::default());
                     let client = websocket(client).await;
                     if kind == StreamKind::PortForward {
-                        port_forward::channels(client, p, runtime, &ports).await;
+                        port_forward::forward_channels(client, p, runtime, &ports).await;
                     } else {
                         remote_command::run(client, p, runtime, streams).await;
                     }

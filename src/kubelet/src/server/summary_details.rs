@@ -7,7 +7,7 @@ use kontiki_api::object::text;
 use kontiki_host::DiskUsage;
 use serde_json::{Value, json};
 
-use super::group_usage::{CgroupSample, CgroupScope, InterfaceUsage, StatsSources};
+use super::cgroup_usage::{CgroupSample, CgroupScope, InterfaceUsage, StatsSources};
 use crate::logs::pod_log_dir;
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::empty_dir::EmptyDirPlugin;
@@ -35,21 +35,28 @@ fn items<'a>(v: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value>
 }
 
 /// Adds the swap, network and process statistics of the cgroups.
-pub(super) fn add_cgroup_stats(summary: &mut Value, node: &StatsSources, groups: &[CgroupSample]) {
+pub(super) fn add_cgroup_stats(
+    summary: &mut Value,
+    sources: &StatsSources,
+    groups: &[CgroupSample],
+) {
     let time = summary["node"]["memory"]["time"].clone();
-    let (used, total) = (node.host.memory().swap_used_bytes, node.machine.swap_bytes);
+    let (used, total) = (
+        sources.host.memory().swap_used_bytes,
+        sources.machine.swap_bytes,
+    );
     summary["node"]["swap"] = swap(&time, used, u64::try_from(total).ok());
-    let processes = node.host.processes();
+    let processes = sources.host.processes();
     summary["node"]["rlimit"] =
         json!({"time": time, "maxpid": processes.max, "curproc": processes.running});
     let swap_of =
         |group: &CgroupSample| swap(&time, group.usage.swap_bytes, group.usage.swap_limit_bytes);
     for pod in items(summary, "pods") {
         let [namespace, name] = ["namespace", "name"].map(|k| text(pod, &["podRef", k]).to_owned());
-        for group in groups
-            .iter()
-            .filter(|group| group.owner[1] == namespace && group.owner[2] == name)
-        {
+        for group in groups.iter().filter(|group| {
+            group.container_namespace_pod[1] == namespace
+                && group.container_namespace_pod[2] == name
+        }) {
             match (group.scope, group.interfaces.first()) {
                 (CgroupScope::Pod, _) => {
                     pod["swap"] = swap_of(group);
@@ -63,7 +70,9 @@ pub(super) fn add_cgroup_stats(summary: &mut Value, node: &StatsSources, groups:
                     pod["network"] = network;
                 }
                 (CgroupScope::Container, _) => {
-                    for c in items(pod, "containers").filter(|c| c["name"] == group.owner[0]) {
+                    for c in items(pod, "containers")
+                        .filter(|c| c["name"] == group.container_namespace_pod[0])
+                    {
                         c["swap"] = swap_of(group);
                     }
                 }
@@ -76,18 +85,18 @@ pub(super) fn add_cgroup_stats(summary: &mut Value, node: &StatsSources, groups:
 /// Adds the usage of logs, volumes and local storage of pods, and of the image file system. This walks whole directories.
 pub(super) fn add_filesystem_stats(
     summary: &mut Value,
-    node: &StatsSources,
+    sources: &StatsSources,
     images_dir: Option<&Path>,
 ) {
     let time = summary["node"]["memory"]["time"].clone();
     let entry = |dir: &Path, used: DiskUsage| {
-        let fs = node.host.file_system(dir).unwrap_or_default();
+        let fs = sources.host.file_system(dir).unwrap_or_default();
         json!({
             "time": time, "usedBytes": used.bytes, "inodesUsed": used.inodes, "capacityBytes": fs.capacity_bytes,
             "availableBytes": fs.available_bytes, "inodes": fs.inodes, "inodesFree": fs.inodes_free,
         })
     };
-    if let Some((dir, fs)) = images_dir.and_then(|d| Some((d, node.host.file_system(d)?))) {
+    if let Some((dir, fs)) = images_dir.and_then(|d| Some((d, sources.host.file_system(d)?))) {
         let used = DiskUsage {
             bytes: fs.capacity_bytes.saturating_sub(fs.available_bytes),
             inodes: fs.inodes.saturating_sub(fs.inodes_free),
@@ -95,27 +104,27 @@ pub(super) fn add_filesystem_stats(
         summary["node"]["runtime"] =
             json!({"imageFs": entry(dir, used), "containerFs": entry(dir, used)});
     }
-    let device = |dir: &Path| node.host.file_system(dir).map(|fs| fs.device);
+    let device = |dir: &Path| sources.host.file_system(dir).map(|fs| fs.device);
     for pod in items(summary, "pods") {
         let [namespace, name, uid] =
             ["namespace", "name", "uid"].map(|k| text(pod, &["podRef", k]).to_owned());
-        let logs = pod_log_dir(&node.pod_logs_dir, &namespace, &name, &uid);
+        let logs = pod_log_dir(&sources.pod_logs_dir, &namespace, &name, &uid);
         let mut total = DiskUsage::default();
         for c in items(pod, "containers") {
             let dir = logs.join(text(c, &["name"]));
-            let used = node.host.disk_usage(&dir);
+            let used = sources.host.disk_usage(&dir);
             let layer = |key: &str| c["rootfs"][key].as_u64().unwrap_or(0);
             let (bytes, inodes) = (layer("usedBytes"), layer("inodesUsed"));
             total = total + used + DiskUsage { bytes, inodes };
             c["logs"] = entry(&dir, used);
         }
-        let pod_dir = node.root_dir.join("pods").join(&uid);
+        let pod_dir = sources.root_dir.join("pods").join(&uid);
         let plugins = [EmptyDirPlugin::DIR_NAME, ProjectedPlugin::DIR_NAME];
         let dirs = plugins.map(|plugin| std::fs::read_dir(pod_dir.join("volumes").join(plugin)));
-        let mut volumes = node.claims.volume_stats(&uid);
+        let mut volumes = sources.claims.volume_stats(&uid);
         for found in dirs.into_iter().flatten().flatten().flatten() {
             let dir = found.path();
-            let used = node.host.disk_usage(&dir);
+            let used = sources.host.disk_usage(&dir);
             // A volume in memory is a file system of its own.
             if device(&dir) == device(&pod_dir) {
                 total = total + used;
@@ -125,7 +134,7 @@ pub(super) fn add_filesystem_stats(
             volumes.push(volume);
         }
         pod["volume"] = volumes.into();
-        pod["ephemeral-storage"] = entry(&node.root_dir, total);
+        pod["ephemeral-storage"] = entry(&sources.root_dir, total);
     }
 }
 
@@ -140,7 +149,7 @@ mod tests {
     use crate::machine_info::MachineInfo;
 
     #[test]
-    fn a_pod_has_its_swap_space_and_the_sum_of_its_files() {
+    fn the_summary_has_the_swap_and_disk_usage_of_a_pod() {
         let dir = tempfile::tempdir().expect("a directory");
         let volume = dir
             .path()
@@ -160,7 +169,7 @@ mod tests {
         };
         let container = CgroupSample {
             scope: CgroupScope::Container,
-            owner: ["c", "n", "p"].map(str::to_owned),
+            container_namespace_pod: ["c", "n", "p"].map(str::to_owned),
             usage: CgroupUsage {
                 swap_bytes: 4,
                 swap_limit_bytes: Some(10),

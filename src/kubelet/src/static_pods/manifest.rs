@@ -8,7 +8,7 @@ use kontiki_api::object::{self, list, map_mut, text};
 use kontiki_api::pod_references::{referenced_objects, unnamed_projected_resource};
 use kontiki_api::{ObjectReader, PodReferences, UserInfo, names};
 use kontiki_registry::Context;
-use kontiki_schema::{Expected, Schemas, Strictness, yaml};
+use kontiki_schema::{ExpectedKind, Schemas, Strictness, yaml};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -20,7 +20,7 @@ const SOURCE_ANNOTATION: &str = "kubernetes.io/config.source";
 const SEEN_ANNOTATION: &str = "kubernetes.io/config.seen";
 /// The uid of the static pod, which changes with its manifest.
 const HASH_ANNOTATION: &str = "kubernetes.io/config.hash";
-const KIND: Expected<'_> = Expected {
+const KIND: ExpectedKind<'_> = ExpectedKind {
     group: "",
     version: "v1",
     kind: "Pod",
@@ -75,7 +75,7 @@ impl ObjectReader for NoObjects {
         None
     }
 
-    fn each(&self, _: &str, _: &str, _: &mut dyn FnMut(&Value)) {}
+    fn for_each(&self, _: &str, _: &str, _: &mut dyn FnMut(&Value)) {}
 
     fn any_pod_on_node(&self, _: &str, _: &mut dyn FnMut(&PodReferences<'_>) -> bool) -> bool {
         false
@@ -102,7 +102,7 @@ pub(super) fn decode(
     if object::name(&pod).is_empty() {
         return Err(ManifestError::Invalid("name is needed for the pod".into()));
     }
-    identify(&mut pod, &uid, source);
+    set_static_pod_fields(&mut pod, &uid, source);
     kontiki_schema::default(schema, &mut pod);
     complete_and_validate(&mut pod, source)?;
     let view = Pod {
@@ -130,7 +130,7 @@ fn uid(manifest: &Value, source: ManifestSource<'_>) -> String {
 }
 
 /// Sets name, uid, annotations and node, and tolerates the taints that would evict the pod.
-fn identify(pod: &mut Value, uid: &str, source: ManifestSource<'_>) {
+fn set_static_pod_fields(pod: &mut Value, uid: &str, source: ManifestSource<'_>) {
     let node = source.node_name;
     let namespace = match object::namespace(pod) {
         "" => "default",
@@ -239,7 +239,7 @@ spec:
     }
 
     #[test]
-    fn the_uid_changes_with_the_pod_alone() {
+    fn the_uid_depends_on_the_pod_but_not_on_comments() {
         let uid = |manifest: &str| read(manifest).expect("valid").uid().to_owned();
         let commented = format!("# the web server\n{WEB}");
         assert_eq!(uid(WEB), uid(&commented));

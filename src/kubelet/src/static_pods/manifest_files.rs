@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 
 use super::manifest::{ManifestSource, StaticPod, decode};
 use super::{PodKey, key_of};
@@ -144,7 +144,7 @@ fn read_file(source: ManifestSource<'_>) -> Result<StaticPod, String> {
         file.take(MANIFEST_BYTES_MAX + 1).read_to_end(&mut bytes)?;
         Ok(bytes)
     };
-    let bytes = read().map_err(|e| chain(&e))?;
+    let bytes = read().map_err(|e| error_chain(&e))?;
     if bytes.len() as u64 > MANIFEST_BYTES_MAX {
         return Err(format!("it is longer than {MANIFEST_BYTES_MAX} bytes"));
     }

@@ -9,8 +9,8 @@ use crate::pod::Condition;
 use crate::runtime_status::ContainerState;
 use crate::{preemption, restart_rounds};
 
-const PENDING: &str = "PodResizePending";
-const IN_PROGRESS: &str = "PodResizeInProgress";
+const RESIZE_PENDING: &str = "PodResizePending";
+const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 const DISRUPTION_TARGET: &str = "DisruptionTarget";
 
 /// Returns the kubelet's conditions, followed by the unchanged conditions of other components.
@@ -22,10 +22,10 @@ pub(super) fn conditions(
 ) -> Vec<Condition> {
     let spec = &input.pod.spec;
     let is_completed = matches!(phase, "Succeeded" | "Failed");
-    let names_without = |statuses: &[Value], holds: &dyn Fn(&Value) -> bool| -> Vec<String> {
+    let names_without = |statuses: &[Value], predicate: &dyn Fn(&Value) -> bool| -> Vec<String> {
         statuses
             .iter()
-            .filter(|s| !holds(s))
+            .filter(|s| !predicate(s))
             .map(|s| kontiki_api::object::text(s, &["name"]).to_owned())
             .collect()
     };
@@ -64,7 +64,7 @@ pub(super) fn conditions(
     let main_started = spec.containers.iter().any(|c| {
         input
             .observed()
-            .latest(&c.name)
+            .latest_container(&c.name)
             .is_some_and(|s| s.state != ContainerState::Created)
     });
     let init_ok = uninitialized.is_empty() || phase == "Succeeded" || main_started;
@@ -119,7 +119,11 @@ pub(super) fn conditions(
             .then(|| all_containers_restarting(input, phase)),
     );
     out.extend(resize(input).into_iter().filter(|_| !is_completed));
-    if input.state.termination.is_some_and(|t| t.is_disruption) {
+    if input
+        .state
+        .forced_termination
+        .is_some_and(|t| t.is_disruption)
+    {
         let reason = "TerminationByKubelet".to_owned();
         let message = input.state.failure.as_ref().map(|f| match &*f.reason {
             preemption::REASON => preemption::CONDITION_MESSAGE.to_owned(),
@@ -137,7 +141,7 @@ pub(super) fn conditions(
     let kubelet_types: Vec<String> = out
         .iter()
         .map(|c: &Condition| c.kind.clone())
-        .chain([PENDING.to_owned(), IN_PROGRESS.to_owned()])
+        .chain([RESIZE_PENDING.to_owned(), RESIZE_IN_PROGRESS.to_owned()])
         .collect();
     out.extend(
         input
@@ -176,13 +180,25 @@ fn resize(input: &StatusInput<'_>) -> Vec<Condition> {
     let mut out = Vec::new();
     if let Some(p) = &input.state.resize.pending {
         let (reason, message) = (p.reason.clone(), p.message.clone());
-        out.push(condition(input, PENDING, true, Some(reason), Some(message)));
+        out.push(condition(
+            input,
+            RESIZE_PENDING,
+            true,
+            Some(reason),
+            Some(message),
+        ));
     }
     if let Some(progress) = input.resize {
         let reason = progress.error.as_ref().map(|_| "Error".to_owned());
         out.push(Condition {
             observed_generation: Some(progress.generation).filter(|g| *g > 0),
-            ..condition(input, IN_PROGRESS, true, reason, progress.error.clone())
+            ..condition(
+                input,
+                RESIZE_IN_PROGRESS,
+                true,
+                reason,
+                progress.error.clone(),
+            )
         });
     }
     out

@@ -6,9 +6,9 @@ use crate::pod::ContainerStatusView;
 use crate::runtime_status::ContainerStatus;
 
 /// The state of a container that vanished while it ran.
-pub(super) fn lost(container_id: &str) -> Value {
+pub(super) fn vanished_state(container_id: &str) -> Value {
     json!({"terminated": {
-        "exitCode": crate::vanished::EXIT_CODE, "reason": "ContainerStatusUnknown", "containerID": container_id,
+        "exitCode": crate::lost_containers::EXIT_CODE, "reason": "ContainerStatusUnknown", "containerID": container_id,
         "message": "The container could not be located when the pod was terminated",
     }})
 }
@@ -22,7 +22,7 @@ pub(super) fn last_state(latest: Option<&ContainerStatus>, written: &ContainerSt
     } else if written.state["terminated"].is_object() {
         written.state.clone()
     } else if written.state["running"].is_object() {
-        lost(id)
+        vanished_state(id)
     } else {
         written.last_state.clone()
     }

@@ -42,7 +42,7 @@ fn with_sandbox(containers: Vec<ContainerStatus>) -> PodRuntimeStatus {
 
 /// The inputs of the status computation other than the pod and its state.
 #[derive(Default)]
-struct Case {
+struct ExtraInputs {
     state: PodState,
     probes: HashMap<String, ProbeResults>,
     restart_at: HashMap<String, Timestamp>,
@@ -50,14 +50,14 @@ struct Case {
     resize: Option<ResizeProgress>,
 }
 
-fn status(pod: &Pod, observed: PodRuntimeStatus, mut case: Case) -> Value {
+fn status(pod: &Pod, observed: PodRuntimeStatus, mut case: ExtraInputs) -> Value {
     case.state.runtime.observed = observed;
     compute(&StatusInput {
         pod,
         state: &case.state,
         probes: &case.probes,
         restart_at: &case.restart_at,
-        applied: &case.applied,
+        applied_resources: &case.applied,
         resize: case.resize.as_ref(),
         host_ips: &[[192, 0, 2, 1].into()],
         now: Timestamp::from_second(120).expect("in range"),
@@ -72,22 +72,26 @@ fn condition_of(s: &Value, kind: &str) -> String {
         .to_owned()
 }
 
-fn healthy(id: &str) -> Case {
+fn with_passing_probes(id: &str) -> ExtraInputs {
     let results = ProbeResults {
         started: true,
         ready: true,
-        failed: None,
+        failed_probe: None,
     };
-    Case {
+    ExtraInputs {
         probes: [(id.to_owned(), results)].into(),
-        ..Case::default()
+        ..ExtraInputs::default()
     }
 }
 
 #[test]
 fn a_pod_goes_from_pending_to_running_and_ready() {
     let test_pod = pod(json!({"containers": [{"name": "c", "image": "i"}]}));
-    let pod_status = status(&test_pod, PodRuntimeStatus::default(), Case::default());
+    let pod_status = status(
+        &test_pod,
+        PodRuntimeStatus::default(),
+        ExtraInputs::default(),
+    );
     assert_eq!(pod_status["phase"], "Pending");
     assert_eq!(
         pod_status["containerStatuses"][0]["state"]["waiting"]["reason"],
@@ -100,7 +104,7 @@ fn a_pod_goes_from_pending_to_running_and_ready() {
     let pod_status = status(
         &test_pod,
         with_sandbox(vec![container("c", 0, ContainerState::Running, 0)]),
-        healthy("c0"),
+        with_passing_probes("c0"),
     );
     assert_eq!(
         (&pod_status["phase"], &pod_status["podIP"]),
@@ -122,7 +126,7 @@ fn a_pod_goes_from_pending_to_running_and_ready() {
 fn with_init_containers_all_containers_wait_for_initialization() {
     let test_pod = pod(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}));
     for observed in [PodRuntimeStatus::default(), with_sandbox(vec![])] {
-        let pod_status = status(&test_pod, observed, Case::default());
+        let pod_status = status(&test_pod, observed, ExtraInputs::default());
         for list in ["initContainerStatuses", "containerStatuses"] {
             let reason = &pod_status[list][0]["state"]["waiting"]["reason"];
             assert_eq!(reason, "PodInitializing", "{list}");
@@ -136,7 +140,7 @@ fn an_unready_container_or_readiness_gate_makes_the_pod_unready() {
     let pod_status = status(
         &test_pod,
         with_sandbox(vec![container("c", 0, ContainerState::Running, 0)]),
-        Case::default(),
+        ExtraInputs::default(),
     );
     assert_eq!(
         (
@@ -150,7 +154,7 @@ fn an_unready_container_or_readiness_gate_makes_the_pod_unready() {
     let pod_status = status(
         &test_pod,
         with_sandbox(vec![container("c", 0, ContainerState::Running, 0)]),
-        healthy("c0"),
+        with_passing_probes("c0"),
     );
     assert_eq!(
         (
@@ -165,9 +169,9 @@ fn an_unready_container_or_readiness_gate_makes_the_pod_unready() {
 fn a_container_in_crash_backoff_has_its_termination_as_last_state() {
     let test_pod = pod(json!({"containers": [{"name": "c"}]}));
     let until = Timestamp::from_second(130).expect("in range");
-    let c = Case {
+    let c = ExtraInputs {
         restart_at: [("c".to_owned(), until)].into(),
-        ..Case::default()
+        ..ExtraInputs::default()
     };
     let pod_status = status(
         &test_pod,
@@ -194,14 +198,14 @@ fn the_final_phase_follows_from_exit_codes_or_the_kubelets_reason() {
         ])
     };
     assert_eq!(
-        status(&test_pod, both(0), Case::default())["phase"],
+        status(&test_pod, both(0), ExtraInputs::default())["phase"],
         "Succeeded"
     );
     assert_eq!(
-        status(&test_pod, both(1), Case::default())["phase"],
+        status(&test_pod, both(1), ExtraInputs::default())["phase"],
         "Failed"
     );
-    let mut case = Case::default();
+    let mut case = ExtraInputs::default();
     case.state.failure = Some(StatusReason {
         reason: "DeadlineExceeded".into(),
         message: "too long".into(),
@@ -225,13 +229,13 @@ fn the_last_state_is_kept_when_the_runtime_has_lost_the_container() {
     let pod_status = status(
         &test_pod,
         with_sandbox(vec![container("c", 1, ContainerState::Running, 0)]),
-        healthy("c1"),
+        with_passing_probes("c1"),
     );
     assert_eq!(pod_status["containerStatuses"][0]["lastState"], last);
 }
 
 #[test]
-fn a_container_that_vanished_while_it_ran_has_an_unknown_end() {
+fn a_container_that_vanished_while_it_ran_is_reported_as_container_status_unknown() {
     let mut test_pod = pod(json!({"containers": [{"name": "c"}]}));
     let running = json!({"running": {"startedAt": "1970-01-01T00:00:05Z"}});
     let written = json!([{"name": "c", "restartCount": 1, "containerID": "x", "state": running}]);
@@ -239,7 +243,7 @@ fn a_container_that_vanished_while_it_ran_has_an_unknown_end() {
     // The last state is kept before the next container exists, and while it runs.
     let next = container("c", 2, ContainerState::Running, 0);
     for containers in [vec![], vec![next]] {
-        let pod_status = status(&test_pod, with_sandbox(containers), Case::default());
+        let pod_status = status(&test_pod, with_sandbox(containers), ExtraInputs::default());
         let last = &pod_status["containerStatuses"][0]["lastState"]["terminated"];
         assert_eq!(last["reason"], "ContainerStatusUnknown");
     }
@@ -248,18 +252,18 @@ fn a_container_that_vanished_while_it_ran_has_an_unknown_end() {
         container("c", 2, ContainerState::Created, 0),
         container("c", 1, ContainerState::Exited, 3),
     ];
-    let pod_status = status(&test_pod, with_sandbox(both), Case::default());
+    let pod_status = status(&test_pod, with_sandbox(both), ExtraInputs::default());
     let last = &pod_status["containerStatuses"][0]["lastState"]["terminated"];
     assert_eq!(last["exitCode"], 3);
 }
 
 #[test]
-fn an_ended_pod_keeps_its_status_when_its_containers_are_removed() {
+fn a_terminal_pod_keeps_its_status_when_its_containers_are_removed() {
     let mut test_pod = pod(json!({"restartPolicy": "Never", "containers": [{"name": "c"}]}));
     let exited = vec![container("c", 0, ContainerState::Exited, 0)];
-    let end = status(&test_pod, with_sandbox(exited), Case::default());
+    let end = status(&test_pod, with_sandbox(exited), ExtraInputs::default());
     test_pod.status = serde_json::from_value(end.clone()).expect("read");
-    let pod_status = status(&test_pod, with_sandbox(vec![]), Case::default());
+    let pod_status = status(&test_pod, with_sandbox(vec![]), ExtraInputs::default());
     assert_eq!(pod_status["containerStatuses"], end["containerStatuses"]);
     assert_eq!(pod_status["phase"], "Succeeded");
 }
@@ -272,7 +276,7 @@ fn an_ephemeral_container_does_not_affect_readiness_and_keeps_its_state() {
         container("c", 0, ContainerState::Running, 0),
         container("debug", 0, ContainerState::Exited, 1),
     ];
-    let pod_status = status(&test_pod, with_sandbox(both), healthy("c0"));
+    let pod_status = status(&test_pod, with_sandbox(both), with_passing_probes("c0"));
     let end = pod_status["ephemeralContainerStatuses"].clone();
     assert_eq!(end[0]["state"]["terminated"]["exitCode"], 1);
     assert_eq!(condition_of(&pod_status, "Ready"), "True");
@@ -281,7 +285,7 @@ fn an_ephemeral_container_does_not_affect_readiness_and_keeps_its_state() {
     let pod_status = status(
         &test_pod,
         with_sandbox(vec![container("c", 1, ContainerState::Running, 0)]),
-        healthy("c1"),
+        with_passing_probes("c1"),
     );
     assert_eq!(
         pod_status["ephemeralContainerStatuses"][0]["state"],
@@ -289,7 +293,7 @@ fn an_ephemeral_container_does_not_affect_readiness_and_keeps_its_state() {
     );
     // A container that was reported as lost may reappear in the runtime.
     let reappeared = vec![container("debug", 0, ContainerState::Running, 0)];
-    let pod_status = status(&test_pod, with_sandbox(reappeared), Case::default());
+    let pod_status = status(&test_pod, with_sandbox(reappeared), ExtraInputs::default());
     assert_eq!(
         pod_status["ephemeralContainerStatuses"][0]["state"],
         end[0]["state"]
@@ -298,21 +302,21 @@ fn an_ephemeral_container_does_not_affect_readiness_and_keeps_its_state() {
 
 #[test]
 fn a_resize_shows_allocated_and_applied_resources() {
-    let of = |cpu: &str| {
+    let pod_with_cpu = |cpu: &str| {
         let resources = json!({"requests": {"cpu": cpu}});
         pod(json!({"containers": [{"name": "c", "resources": resources}]}))
     };
     let observed = || with_sandbox(vec![container("c", 0, ContainerState::Running, 0)]);
-    let case = |resize| Case {
-        applied: PodResources::of(&of("1")),
+    let case = |resize| ExtraInputs {
+        applied: PodResources::of(&pod_with_cpu("1")),
         resize,
-        ..healthy("c0")
+        ..with_passing_probes("c0")
     };
     let progress = ResizeProgress {
         generation: 2,
         error: Some("no".into()),
     };
-    let mut p = of("2");
+    let mut p = pod_with_cpu("2");
     let pod_status = status(&p, observed(), case(Some(progress)));
     let c = &pod_status["containerStatuses"][0];
     assert_eq!(c["allocatedResources"], json!({"cpu": "2"}));
@@ -326,14 +330,14 @@ fn a_resize_shows_allocated_and_applied_resources() {
 }
 
 #[test]
-fn foreign_conditions_and_unchanged_transition_times_are_kept() {
+fn conditions_of_other_components_and_unchanged_transition_times_are_kept() {
     let mut test_pod = pod(json!({"containers": [{"name": "c"}]}));
     test_pod.status.conditions = serde_json::from_value(json!([
         {"type": "x/y", "status": "True"},
         {"type": "PodScheduled", "status": "True", "lastTransitionTime": "1970-01-01T00:00:05Z"},
     ]))
     .expect("read");
-    let pod_status = status(&test_pod, with_sandbox(vec![]), Case::default());
+    let pod_status = status(&test_pod, with_sandbox(vec![]), ExtraInputs::default());
     assert_eq!(condition_of(&pod_status, "x/y"), "True");
     let scheduled = pod_status["conditions"]
         .as_array()
@@ -355,8 +359,8 @@ fn a_pod_that_is_deleted_before_its_containers_have_run_fails() {
         (PodWorkerState::Terminating { since }, "Pending"),
         (PodWorkerState::Terminated { since }, "Failed"),
     ] {
-        let mut case = Case::default();
-        case.state.worker = worker;
+        let mut case = ExtraInputs::default();
+        case.state.worker_state = worker;
         assert_eq!(
             status(&deleted, PodRuntimeStatus::default(), case)["phase"],
             phase
@@ -368,8 +372,12 @@ fn a_pod_that_is_deleted_before_its_containers_have_run_fails() {
 fn a_container_that_exits_cleanly_after_a_failed_probe_waits_for_its_restart() {
     let test_pod = pod(json!({"restartPolicy": "OnFailure", "containers": [{"name": "c"}]}));
     let mut stopped = container("c", 0, ContainerState::Exited, 0);
-    stopped.restart = Some(RestartReason::ProbeFailed);
-    let pod_status = status(&test_pod, with_sandbox(vec![stopped]), Case::default());
+    stopped.restart_reason = Some(RestartReason::ProbeFailed);
+    let pod_status = status(
+        &test_pod,
+        with_sandbox(vec![stopped]),
+        ExtraInputs::default(),
+    );
     let reported = &pod_status["containerStatuses"][0];
     assert!(reported["state"]["waiting"].is_object(), "{reported}");
     assert_eq!(reported["lastState"]["terminated"]["exitCode"], 0);

@@ -21,7 +21,7 @@ mod servers {
 
 use servers::csi::node_server::{Node, NodeServer};
 
-pub(crate) const NAME: &str = "fake.csi.example.com";
+pub(crate) const DRIVER_NAME: &str = "fake.csi.example.com";
 
 /// A fault that is injected into a call.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ pub(crate) enum Fault {
 struct FakeDriverState {
     calls: Vec<String>,
     faults: HashMap<&'static str, Fault>,
-    published: Option<v1::NodePublishVolumeRequest>,
+    last_publish_request: Option<v1::NodePublishVolumeRequest>,
     /// The ids of the published volumes, by target path.
     targets: BTreeMap<PathBuf, String>,
     /// The lock of each volume, which a call holds until it has had its effect.
@@ -44,7 +44,7 @@ struct FakeDriverState {
     /// The calls that CSI forbids.
     violations: Vec<String>,
     /// The registration status that the kubelet has sent.
-    registered: Option<registration::RegistrationStatus>,
+    registration_status: Option<registration::RegistrationStatus>,
 }
 
 /// The fake driver. Clones share its state.
@@ -53,7 +53,7 @@ pub(crate) struct FakeDriver {
     /// The kubelet's directory, which the driver knows as `/var/lib/kubelet`.
     root: PathBuf,
     mounts: Arc<FakeMounts>,
-    seeded: SeededFaults,
+    seeded_faults: SeededFaults,
     state: Arc<Mutex<FakeDriverState>>,
 }
 
@@ -71,7 +71,7 @@ impl FakeDriver {
     ) -> FakeDriver {
         let driver = FakeDriver {
             mounts,
-            seeded,
+            seeded_faults: seeded,
             root: root.to_owned(),
             state: Arc::default(),
         };
@@ -105,16 +105,20 @@ impl FakeDriver {
     }
 
     /// The last request to publish a volume.
-    pub(crate) fn published(&self) -> v1::NodePublishVolumeRequest {
-        self.state.lock().published.clone().expect("there was one")
+    pub(crate) fn last_publish_request(&self) -> v1::NodePublishVolumeRequest {
+        self.state
+            .lock()
+            .last_publish_request
+            .clone()
+            .expect("there was one")
     }
 
-    pub(crate) fn registered(&self) -> Option<registration::RegistrationStatus> {
-        self.state.lock().registered.clone()
+    pub(crate) fn registration_status(&self) -> Option<registration::RegistrationStatus> {
+        self.state.lock().registration_status.clone()
     }
 
     /// The paths that volumes are published at.
-    pub(crate) fn targets(&self) -> Vec<PathBuf> {
+    pub(crate) fn published_targets(&self) -> Vec<PathBuf> {
         self.state.lock().targets.keys().cloned().collect()
     }
 
@@ -147,7 +151,7 @@ impl FakeDriver {
             let _locked = locked;
             effect(&driver)
         };
-        self.seeded.apply(call).await
+        self.seeded_faults.apply(call).await
     }
 
     fn is_mounted(&self, path: &Path) -> bool {
@@ -167,21 +171,21 @@ impl FakeDriver {
                 .violations
                 .push(format!("{volume} was unstaged while it was published"));
         }
-        let staging = self.path(&request.staging_target_path);
+        let staging = self.host_path(&request.staging_target_path);
         self.mounts.unmount(&staging).expect("it is a fake");
     }
 
     fn publish(&self, request: v1::NodePublishVolumeRequest) -> Result<(), Status> {
         let staging = &request.staging_target_path;
-        if !staging.is_empty() && !self.is_mounted(&self.path(staging)) {
+        if !staging.is_empty() && !self.is_mounted(&self.host_path(staging)) {
             return Err(Status::failed_precondition("the volume is not staged"));
         }
-        let target = self.path(&request.target_path);
+        let target = self.host_path(&request.target_path);
         std::fs::create_dir_all(&target)?;
         self.mount(&target);
         let mut state = self.state.lock();
         state.targets.insert(target, request.volume_id.clone());
-        state.published = Some(request);
+        state.last_publish_request = Some(request);
         Ok(())
     }
 
@@ -192,7 +196,7 @@ impl FakeDriver {
     }
 
     /// Translates a path from a request to the path in the test's directory.
-    fn path(&self, request_path: &str) -> PathBuf {
+    fn host_path(&self, request_path: &str) -> PathBuf {
         let path = Path::new(request_path).strip_prefix("/var/lib/kubelet");
         self.root
             .join(path.expect("it is in the kubelet's directory"))
@@ -207,7 +211,7 @@ impl Registration for FakeDriver {
     ) -> Result<Response<registration::PluginInfo>, Status> {
         Ok(Response::new(registration::PluginInfo {
             r#type: "CSIPlugin".into(),
-            name: NAME.into(),
+            name: DRIVER_NAME.into(),
             endpoint: "/var/lib/kubelet/plugins/fake/csi.sock".into(),
             supported_versions: vec!["1.0.0".into()],
         }))
@@ -217,7 +221,7 @@ impl Registration for FakeDriver {
         &self,
         request: Request<registration::RegistrationStatus>,
     ) -> Result<Response<registration::RegistrationStatusResponse>, Status> {
-        self.state.lock().registered = Some(request.into_inner());
+        self.state.lock().registration_status = Some(request.into_inner());
         Ok(Response::new(registration::RegistrationStatusResponse {}))
     }
 }
@@ -254,7 +258,7 @@ impl Node for FakeDriver {
         &self,
         request: Request<v1::NodeStageVolumeRequest>,
     ) -> Result<Response<v1::NodeStageVolumeResponse>, Status> {
-        let staging = self.path(&request.get_ref().staging_target_path);
+        let staging = self.host_path(&request.get_ref().staging_target_path);
         let stage = move |driver: &FakeDriver| {
             driver.mount(&staging);
             Ok(())
@@ -292,7 +296,7 @@ impl Node for FakeDriver {
         request: Request<v1::NodeUnpublishVolumeRequest>,
     ) -> Result<Response<v1::NodeUnpublishVolumeResponse>, Status> {
         let request = request.into_inner();
-        let target = self.path(&request.target_path);
+        let target = self.host_path(&request.target_path);
         let unpublish = move |driver: &FakeDriver| {
             driver.unpublish(&target);
             Ok(())

@@ -39,7 +39,7 @@ pub(crate) struct SeededFaults {
     random: Arc<Mutex<StdRng>>,
     /// The share of calls with a fault, from 0 to 1.
     rate: watch::Sender<f64>,
-    late_calls: Arc<AtomicUsize>,
+    delayed_calls: Arc<AtomicUsize>,
 }
 
 impl SeededFaults {
@@ -47,7 +47,7 @@ impl SeededFaults {
         SeededFaults {
             random: Arc::new(Mutex::new(StdRng::seed_from_u64(seed))),
             rate: watch::Sender::new(0.0),
-            late_calls: Arc::default(),
+            delayed_calls: Arc::default(),
         }
     }
 
@@ -64,10 +64,10 @@ impl SeededFaults {
 
     /// Whether a delayed call has not yet run.
     pub(crate) fn has_delayed_calls(&self) -> bool {
-        self.late_calls.load(Ordering::SeqCst) > 0
+        self.delayed_calls.load(Ordering::SeqCst) > 0
     }
 
-    fn draw(&self) -> CallFault {
+    fn random_fault(&self) -> CallFault {
         let mut random = self.random.lock();
         let delay = Duration::from_millis(random.random_range(1..DELAY_MS_MAX));
         // Hangs are rare, because they stop the progress of a pod until the next restart of the kubelet.
@@ -89,32 +89,35 @@ impl SeededFaults {
             return call.await;
         }
         let timeout = Status::deadline_exceeded("injected timeout");
-        match self.draw() {
+        match self.random_fault() {
             CallFault::Error => Err(Status::internal("injected error")),
             CallFault::LostResponse => {
                 drop(call.await);
                 Err(Status::unavailable("injected loss of the response"))
             }
-            CallFault::Delay(delay) => self.late(delay, call).await.unwrap_or(Err(timeout)),
+            CallFault::Delay(delay) => self
+                .spawn_delayed(delay, call)
+                .await
+                .unwrap_or(Err(timeout)),
             CallFault::Timeout(delay) => {
-                self.late(delay, call);
+                self.spawn_delayed(delay, call);
                 Err(timeout)
             }
             CallFault::Hang => {
                 let mut rate = self.rate.subscribe();
-                let healed = rate.wait_for(|rate| *rate <= 0.0).await.map(drop);
-                healed.expect("self has the sender");
+                let switched_off = rate.wait_for(|rate| *rate <= 0.0).await.map(drop);
+                switched_off.expect("self has the sender");
                 Err(timeout)
             }
         }
     }
 
-    fn late<T: Send + 'static>(
+    fn spawn_delayed<T: Send + 'static>(
         &self,
         delay: Duration,
         call: impl Future<Output = T> + Send + 'static,
     ) -> tokio::task::JoinHandle<T> {
-        let late_calls = self.late_calls.clone();
+        let late_calls = self.delayed_calls.clone();
         late_calls.fetch_add(1, Ordering::SeqCst);
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;

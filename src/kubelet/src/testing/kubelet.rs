@@ -29,11 +29,11 @@ impl TestKubelet {
 
     /// Starts with a configuration that differs from [`super::config`].
     pub(crate) fn start_with(configure: impl FnOnce(&mut Config)) -> TestKubelet {
-        TestKubelet::start_on(FakeApi::default(), configure)
+        TestKubelet::start_with_api(FakeApi::default(), configure)
     }
 
     /// Starts with a given fake API server, which can already have objects or be unreachable.
-    pub(crate) fn start_on(api: FakeApi, configure: impl FnOnce(&mut Config)) -> TestKubelet {
+    pub(crate) fn start_with_api(api: FakeApi, configure: impl FnOnce(&mut Config)) -> TestKubelet {
         let dir = tempfile::tempdir().expect("a directory");
         let mut config = super::config();
         config.cri_socket = dir.path().join("cri.sock");
@@ -88,18 +88,20 @@ impl TestKubelet {
     }
 
     /// Waits until the status of a pod matches.
-    pub(crate) async fn wait(
+    pub(crate) async fn wait_for_status(
         &self,
         name: &str,
         description: &str,
         is_expected: impl Fn(&Value) -> bool,
     ) {
-        let wanted = |pods: &[Value]| {
+        let has_expected_status = |pods: &[Value]| {
             let has_name = |p: &&Value| p["metadata"]["name"] == name;
             pods.iter()
                 .find(has_name)
                 .is_some_and(|p| is_expected(&p["status"]))
         };
-        self.api.wait_for(known::pods(), description, wanted).await;
+        self.api
+            .wait_for(known::pods(), description, has_expected_status)
+            .await;
     }
 }

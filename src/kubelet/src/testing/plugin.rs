@@ -37,9 +37,9 @@ where
 }
 
 /// Waits for a condition that no event reports.
-pub(crate) async fn until(description: &str, holds: impl Fn() -> bool) {
+pub(crate) async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while !holds() {
+    while !condition() {
         assert!(tokio::time::Instant::now() < deadline, "{description}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

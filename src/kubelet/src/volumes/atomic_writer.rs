@@ -35,8 +35,8 @@ impl VolumeFile {
 /// The files of a volume, by their paths in it.
 pub type VolumeFiles = BTreeMap<String, VolumeFile>;
 
-const DATA: &str = "..data";
-const DATA_NEXT: &str = "..data_tmp";
+const DATA_LINK: &str = "..data";
+const NEW_DATA_LINK: &str = "..data_tmp";
 /// The permissions of the pod's group on files and directories. Files created in the directories inherit the group.
 const GROUP_FILE_MODE: u32 = 0o440;
 const GROUP_DIR_MODE: u32 = 0o2550;
@@ -71,11 +71,11 @@ pub fn write(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> Result<(), 
         )));
     }
     fs::create_dir_all(dir).map_err(file_error("create", dir))?;
-    let data = dir.join(DATA);
+    let data = dir.join(DATA_LINK);
     let current = fs::read_link(&data).unwrap_or_default();
     // Interrupted updates leave files behind, which would accumulate.
     retain(dir, |name| {
-        !name.starts_with("..") || name == DATA || Path::new(name) == current
+        !name.starts_with("..") || name == DATA_LINK || Path::new(name) == current
     })?;
     let names: BTreeSet<&str> = files.keys().filter_map(|p| p.split('/').next()).collect();
     if !is_current(&data, files, group) {
@@ -83,7 +83,7 @@ pub fn write(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> Result<(), 
         let time = now.strftime("%Y_%m_%d_%H_%M_%S");
         let next = format!("..{time}.{}", now.subsec_nanosecond());
         write_files(&dir.join(&next), files, group)?;
-        let link = dir.join(DATA_NEXT);
+        let link = dir.join(NEW_DATA_LINK);
         symlink(&next, &link).map_err(file_error("link", &link))?;
         fs::rename(&link, &data).map_err(file_error("move into place", &link))?;
     }
@@ -95,12 +95,12 @@ pub fn write(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> Result<(), 
             if link.is_dir() {
                 fs::remove_dir_all(&link).map_err(file_error("remove", &link))?;
             }
-            symlink(Path::new(DATA).join(name), &link).map_err(file_error("link", &link))?;
+            symlink(Path::new(DATA_LINK).join(name), &link).map_err(file_error("link", &link))?;
         }
     }
     let current = fs::read_link(&data).map_err(file_error("read", &data))?;
     retain(dir, |name| {
-        name == DATA || Path::new(name) == current || names.contains(name)
+        name == DATA_LINK || Path::new(name) == current || names.contains(name)
     })
 }
 
@@ -187,16 +187,19 @@ fn count_files(dir: &Path) -> usize {
 mod tests {
     use super::*;
 
-    fn files(of: &[(&str, &str)]) -> VolumeFiles {
+    fn files(entries: &[(&str, &str)]) -> VolumeFiles {
         let file = |c: &str| VolumeFile::new(c.as_bytes().to_vec(), 0o600);
-        of.iter().map(|(p, c)| ((*p).to_owned(), file(c))).collect()
+        entries
+            .iter()
+            .map(|(p, c)| ((*p).to_owned(), file(c)))
+            .collect()
     }
 
     #[test]
     fn an_update_replaces_all_files_by_one_link() {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path();
-        let data = || fs::read_link(root.join(DATA)).expect("a link");
+        let data = || fs::read_link(root.join(DATA_LINK)).expect("a link");
         write(root, &files(&[("a", "1"), ("sub/b", "2")]), None).expect("written");
         let before = data();
         write(root, &files(&[("a", "1"), ("sub/b", "2")]), None).expect("same");
@@ -207,7 +210,7 @@ mod tests {
         let names = fs::read_dir(root).expect("readable").count();
         assert_eq!(names, 3, "the link, its directory, one name");
         write(root, &VolumeFiles::new(), None).expect("emptied");
-        assert!(root.join(DATA).exists());
+        assert!(root.join(DATA_LINK).exists());
     }
 
     #[test]
@@ -216,7 +219,7 @@ mod tests {
         let root = dir.path();
         write(root, &files(&[("a", "1")]), None).expect("written");
         fs::create_dir(root.join("..2026_01_01_00_00_00.1")).expect("made");
-        symlink("..2026_01_01_00_00_00.1", root.join(DATA_NEXT)).expect("linked");
+        symlink("..2026_01_01_00_00_00.1", root.join(NEW_DATA_LINK)).expect("linked");
         write(root, &files(&[("a", "2")]), None).expect("written");
         assert_eq!(fs::read_to_string(root.join("a")).expect("there"), "2");
         assert_eq!(fs::read_dir(root).expect("readable").count(), 3);

@@ -97,7 +97,7 @@ pub(super) struct LocalSource {
 }
 
 /// The size in a list of resources.
-pub(super) fn storage(amounts: &BTreeMap<String, String>) -> Option<Quantity> {
+pub(super) fn storage_quantity(amounts: &BTreeMap<String, String>) -> Option<Quantity> {
     amounts.get("storage")?.parse().ok()
 }
 
@@ -108,7 +108,7 @@ impl PersistentVolume {
     }
 
     /// The volume of a CSI driver, if it is one.
-    pub(super) fn csi(&self, read_only: bool) -> Option<CsiVolume> {
+    pub(super) fn csi_volume(&self, read_only: bool) -> Option<CsiVolume> {
         Some(CsiVolume {
             name: self.metadata.name.clone(),
             source: self.spec.csi.clone()?,

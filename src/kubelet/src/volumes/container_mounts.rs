@@ -38,7 +38,7 @@ pub(super) fn mounts(
                 let create = source.is_none_or(|s| s.projects_api_objects() || !s.is_read_only());
                 let bound = subpath::bind(base, &sub_path, &target, create, host_mounts);
                 bound.map_err(|e| {
-                    let (volume, container, cause) = (&mount.name, &container.name, kontiki_base::chain(&e));
+                    let (volume, container, cause) = (&mount.name, &container.name, kontiki_base::error_chain(&e));
                     VolumeError::Invalid(format!(
                         "failed to prepare subPath for volumeMount {volume:?} of container {container:?}: {cause}"
                     ))

@@ -54,13 +54,13 @@ pub(super) struct CsiPlugin {
     drivers: RegisteredDrivers,
     locks: PathLocks,
     /// The volumes that this kubelet has staged.
-    staged: Mutex<HashSet<PathBuf>>,
+    staged_volumes: Mutex<HashSet<PathBuf>>,
     /// The volumes, by target path, whose drivers are called again periodically.
-    republished: Mutex<HashSet<PathBuf>>,
+    targets_to_republish: Mutex<HashSet<PathBuf>>,
     /// `status.volumesInUse` of the node as last written.
     reported_in_use: tokio::sync::Mutex<Option<BTreeSet<String>>>,
     /// The queue of staged volumes that may no longer be used by any pod.
-    released: WorkQueue<StagedPaths>,
+    unstage_queue: WorkQueue<StagedPaths>,
 }
 
 impl CsiPlugin {
@@ -79,22 +79,22 @@ impl CsiPlugin {
             tokens,
             drivers: RegisteredDrivers::default(),
             locks: PathLocks::default(),
-            staged: Mutex::default(),
-            republished: Mutex::default(),
+            staged_volumes: Mutex::default(),
+            targets_to_republish: Mutex::default(),
             reported_in_use: tokio::sync::Mutex::default(),
-            released: WorkQueue::default(),
+            unstage_queue: WorkQueue::default(),
         }
     }
 
     /// Starts to create the CSINode, and to unstage volumes that no pod uses.
     pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
         for (paths, _) in self.layout.all_staged_volumes() {
-            self.released.add(paths);
+            self.unstage_queue.add(paths);
         }
-        let unstage = Arc::new(stage::ReleasedVolumes(self.clone()));
-        run(tasks, &self.released, UNSTAGE_WORKERS, unstage);
-        let node: WorkQueue<()> = WorkQueue::default();
-        node.add(());
-        run(tasks, &node, 1, self.clone());
+        let unstage = Arc::new(stage::UnstageReconciler(self.clone()));
+        run(tasks, &self.unstage_queue, UNSTAGE_WORKERS, unstage);
+        let csi_node_queue: WorkQueue<()> = WorkQueue::default();
+        csi_node_queue.add(());
+        run(tasks, &csi_node_queue, 1, self.clone());
     }
 }

@@ -53,11 +53,11 @@ const FS_TYPE_DEFAULT: &str = "ext4";
 /// The number of bytes at the start of a disk that must be zero before it is formatted.
 const PROBED_BYTES: u64 = 1 << 20;
 
-fn failed(operation: &str, device: &Path, e: &CommandError) -> VolumeError {
+fn command_error(operation: &str, device: &Path, e: &CommandError) -> VolumeError {
     let device = device.display();
     VolumeError::Invalid(format!(
         "{operation} {device} failed: {}",
-        kontiki_base::chain(e)
+        kontiki_base::error_chain(e)
     ))
 }
 
@@ -80,7 +80,7 @@ pub(super) async fn mount(
         Ok(found) => !found.contains("TYPE="),
         // `blkid` fails without a message if it finds no signature.
         Err(CommandError::Failed { stderr, .. }) if stderr.is_empty() => true,
-        Err(e) => return Err(failed("probing", device, &e)),
+        Err(e) => return Err(command_error("probing", device, &e)),
     };
     if has_no_signature && !options.iter().any(|o| o == "ro") {
         create_file_system(tools, device, fs_type).await?;
@@ -92,7 +92,7 @@ pub(super) async fn mount(
     let target = dir.to_string_lossy();
     let args = ["-t", fs_type, "-o", &options, "--", &path, &target];
     let mounted = tools.run(MOUNT, &args).await.map(drop);
-    mounted.map_err(|e| failed("mounting", device, &e))
+    mounted.map_err(|e| command_error("mounting", device, &e))
 }
 
 async fn create_file_system(
@@ -122,7 +122,7 @@ async fn create_file_system(
     let created = tools.run(*program, &[args, &[&*path][..]].concat()).await;
     created
         .map(drop)
-        .map_err(|e| failed("formatting", device, &e))
+        .map_err(|e| command_error("formatting", device, &e))
 }
 
 fn has_data(device: &Path) -> io::Result<bool> {
@@ -138,5 +138,5 @@ pub(super) async fn unmount(tools: &dyn HostTools, dir: &Path) -> Result<(), Vol
     let unmounted = tools.run(UMOUNT, &["--", &dir.to_string_lossy()]).await;
     unmounted
         .map(drop)
-        .map_err(|e| failed("unmounting", dir, &e))
+        .map_err(|e| command_error("unmounting", dir, &e))
 }

@@ -79,11 +79,11 @@ fn create(dir: &Path, group: Option<u32>) -> Result<(), VolumeError> {
 /// Creates a directory with its mode and group under a temporary name, and returns the temporary path.
 pub(super) fn create_temporary_dir(dir: &Path, group: Option<u32>) -> Result<PathBuf, VolumeError> {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
-    let unfinished = dir.with_file_name(format!("..{name}"));
-    fs::create_dir_all(&unfinished).map_err(file_error("create", &unfinished))?;
-    lchown(&unfinished, None, group).map_err(file_error("change the group of", &unfinished))?;
+    let temporary = dir.with_file_name(format!("..{name}"));
+    fs::create_dir_all(&temporary).map_err(file_error("create", &temporary))?;
+    lchown(&temporary, None, group).map_err(file_error("change the group of", &temporary))?;
     let mode = if group.is_some() { 0o2777 } else { 0o777 };
-    fs::set_permissions(&unfinished, fs::Permissions::from_mode(mode))
-        .map_err(file_error("change the mode of", &unfinished))?;
-    Ok(unfinished)
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(mode))
+        .map_err(file_error("change the mode of", &temporary))?;
+    Ok(temporary)
 }

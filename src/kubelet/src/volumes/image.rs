@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use kontiki_host::mounts::Mounts;
 
 use super::{VolumeContext, VolumeError, VolumePlugin, file_error};
@@ -19,7 +19,7 @@ use crate::cri::Runtime;
 use crate::pod::volume::ImageSource;
 
 /// How often orphaned views are removed. Upstream collects dead containers as often.
-const COLLECTION_INTERVAL: Duration = Duration::from_secs(60);
+const GC_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The plugin.
 pub struct ImagePlugin {
@@ -27,7 +27,7 @@ pub struct ImagePlugin {
     runtime: Runtime,
     /// Held while an image is mounted: containers that start at the same time can share the volume. Also held while an orphaned view
     /// is removed: a static pod can return with the same uid.
-    mounting: tokio::sync::Mutex<()>,
+    mount_lock: tokio::sync::Mutex<()>,
 }
 
 /// The name of the runtime's snapshot that keeps the files of a volume.
@@ -40,7 +40,7 @@ impl ImagePlugin {
         ImagePlugin {
             mounts,
             runtime,
-            mounting: tokio::sync::Mutex::default(),
+            mount_lock: tokio::sync::Mutex::default(),
         }
     }
 
@@ -52,7 +52,7 @@ impl ImagePlugin {
         image_id: &str,
         dir: &Path,
     ) -> Result<(), VolumeError> {
-        let _mounting = self.mounting.lock().await;
+        let _mounting = self.mount_lock.lock().await;
         let key = snapshot_key(pod_uid, volume);
         let layers = self.runtime.create_image_view(image_id, &key, dir).await?;
         if self.mounts.is_mounted(dir)? {
@@ -71,9 +71,12 @@ impl ImagePlugin {
         let collect = Box::pin(async move {
             loop {
                 if let Err(e) = plugin.remove_orphaned_views().await {
-                    tracing::debug!(error = chain(&e), "cannot remove orphaned views of images");
+                    tracing::debug!(
+                        error = error_chain(&e),
+                        "cannot remove orphaned views of images"
+                    );
                 }
-                tokio::time::sleep(COLLECTION_INTERVAL).await;
+                tokio::time::sleep(GC_INTERVAL).await;
             }
         });
         tasks.spawn("image-view-gc", async move {
@@ -85,7 +88,7 @@ impl ImagePlugin {
     /// the tear-down of the volume. That view would keep the image's layers on the disk forever.
     pub(super) async fn remove_orphaned_views(&self) -> Result<(), VolumeError> {
         for (key, dir) in self.runtime.image_views().await? {
-            let _mounting = self.mounting.lock().await;
+            let _mounting = self.mount_lock.lock().await;
             if matches!(dir.try_exists(), Ok(false)) {
                 self.runtime.remove_image_view(&key).await?;
             }

@@ -13,7 +13,7 @@ use kontiki_host::mounts::Mounts;
 use super::disk_mount;
 use super::host_tools::HostTools;
 use super::locks::PathLocks;
-use super::{VolumeContext, VolumeError, Volumes, entries, file_error, ownership};
+use super::{VolumeContext, VolumeError, Volumes, dir_entry_names, file_error, ownership};
 use crate::events;
 use crate::pod::Pod;
 use crate::pod::volume::IscsiSource;
@@ -50,7 +50,7 @@ impl Volumes {
         let warn = |text: &str| {
             let text = format!("volume {volume:?}: {text}");
             self.recorder
-                .warning(events::pod(pod), "ISCSIFieldIgnored", text);
+                .warning(events::pod_ref(pod), "ISCSIFieldIgnored", text);
         };
         if source
             .portals
@@ -70,7 +70,7 @@ pub(super) struct IscsiPlugin {
     root: RootDir,
     mounts: Arc<dyn Mounts>,
     tools: Arc<dyn HostTools>,
-    by_path: PathBuf,
+    by_path_dir: PathBuf,
     locks: PathLocks,
 }
 
@@ -84,7 +84,7 @@ impl IscsiPlugin {
             root,
             mounts,
             tools,
-            by_path: DEVICES_BY_PATH.into(),
+            by_path_dir: DEVICES_BY_PATH.into(),
             locks: PathLocks::default(),
         }
     }
@@ -103,10 +103,10 @@ impl IscsiPlugin {
 
     /// The records of all pods, with their paths.
     fn records(&self) -> Vec<(PathBuf, IscsiDisk)> {
-        let pods = entries(&self.root.join("pods")).into_iter();
+        let pods = dir_entry_names(&self.root.join("pods")).into_iter();
         let dirs = pods.map(|uid| self.records_dir(&uid));
         let paths = dirs.flat_map(|dir| {
-            let names = entries(&dir).into_iter();
+            let names = dir_entry_names(&dir).into_iter();
             names.map(move |name| dir.join(name))
         });
         let records = paths.filter_map(|path| {
@@ -132,7 +132,7 @@ impl IscsiPlugin {
         fs::write(&record, text).map_err(file_error("write", &record))?;
         let tools = &*self.tools;
         let device = disk
-            .attach(tools, &self.by_path, volume.source, &volume.secret)
+            .attach(tools, &self.by_path_dir, volume.source, &volume.secret)
             .await?;
         if volume.is_block {
             return Ok(device);

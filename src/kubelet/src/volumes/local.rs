@@ -13,12 +13,12 @@ use std::sync::Arc;
 use kontiki_api::local_volumes::PROVISIONER;
 use kontiki_host::mounts::{BindOptions, Mounts};
 
-use super::claims::{LocalSource, PersistentVolume, storage};
+use super::claims::{LocalSource, PersistentVolume, storage_quantity};
 use super::host_tools::HostTools;
 use super::locks::PathLocks;
 use super::ownership::{self, fs_group};
 use super::size_limits::{SizeLimit, SizeLimits};
-use super::{VolumeContext, VolumeError, disk_mount, empty_dir, file_error, use_record};
+use super::{VolumeContext, VolumeError, disk_mount, empty_dir, existence_marker, file_error};
 use crate::blocking;
 
 /// The directory below `volumes` of a pod in which disks, and directories with mount options, are mounted.
@@ -26,7 +26,7 @@ pub(super) const DIR_NAME: &str = "kubernetes.io~local-volume";
 
 /// The local volumes of this node.
 pub(super) struct LocalVolumes {
-    pub(super) limits: Arc<SizeLimits>,
+    pub(super) size_limits: Arc<SizeLimits>,
     mounts: Arc<dyn Mounts>,
     tools: Arc<dyn HostTools>,
     locks: PathLocks,
@@ -36,16 +36,16 @@ pub(super) struct LocalVolumes {
 pub(super) struct PreparedVolume<'a> {
     pub(super) path: PathBuf,
     /// Whether the size of a provisioned volume is enforced.
-    pub(super) limit: Option<SizeLimit>,
+    pub(super) size_limit: Option<SizeLimit>,
     /// The mount options that a directory cannot have.
     pub(super) unsupported_mount_options: Vec<&'a str>,
 }
 
 impl PreparedVolume<'_> {
-    fn at(path: PathBuf) -> Self {
+    fn from_path(path: PathBuf) -> Self {
         PreparedVolume {
             path,
-            limit: None,
+            size_limit: None,
             unsupported_mount_options: Vec::new(),
         }
     }
@@ -53,7 +53,7 @@ impl PreparedVolume<'_> {
 
 impl PersistentVolume {
     /// Whether the volume is a directory that Kontiki has provisioned.
-    pub(super) fn is_provisioned_here(&self) -> bool {
+    pub(super) fn is_provisioned_by_kontiki(&self) -> bool {
         let annotations = &self.metadata.annotations;
         let provisioner = annotations.get("pv.kubernetes.io/provisioned-by");
         self.spec.local.is_some() && provisioner.is_some_and(|p| p == PROVISIONER)
@@ -61,7 +61,7 @@ impl PersistentVolume {
 
     /// The volume's capacity; 0 if it has none.
     pub(super) fn size_bytes(&self) -> u64 {
-        let size = storage(&self.spec.capacity).map_or(0, kontiki_api::Quantity::units);
+        let size = storage_quantity(&self.spec.capacity).map_or(0, kontiki_api::Quantity::units);
         u64::try_from(size).unwrap_or(0)
     }
 }
@@ -73,7 +73,7 @@ impl LocalVolumes {
         tools: Arc<dyn HostTools>,
     ) -> LocalVolumes {
         LocalVolumes {
-            limits: Arc::new(limits),
+            size_limits: Arc::new(limits),
             mounts,
             tools,
             locks: PathLocks::default(),
@@ -92,22 +92,28 @@ impl LocalVolumes {
         let path = source.path.clone();
         let _locked = self.locks.lock(&source.path).await;
         let mut limit = None;
-        if volume.is_provisioned_here() {
+        if volume.is_provisioned_by_kontiki() {
             if !path.is_dir() {
-                use_record::check_is_new(&path)?;
-                let (limits, dir, group) =
-                    (self.limits.clone(), path.clone(), fs_group(context.pod)?);
+                existence_marker::check_is_new(&path)?;
+                let (limits, dir, group) = (
+                    self.size_limits.clone(),
+                    path.clone(),
+                    fs_group(context.pod)?,
+                );
                 let created = tokio::task::spawn_blocking(move || create(&limits, &dir, group));
                 blocking::join(created).await?;
             }
             let dir = path.clone();
-            blocking::join(tokio::task::spawn_blocking(move || use_record::write(&dir))).await;
-            limit = Some(self.limit(volume, source).await?);
+            blocking::join(tokio::task::spawn_blocking(move || {
+                existence_marker::write(&dir)
+            }))
+            .await;
+            limit = Some(self.apply_size_limit(volume, source).await?);
         } else {
             // The path must exist: the runtime would create a missing directory, on a different disk than intended.
             let found = fs::metadata(&path).map_err(file_error("find", &path))?;
             match (found.file_type().is_block_device(), volume.is_block()) {
-                (true, true) => return Ok(PreparedVolume::at(path)),
+                (true, true) => return Ok(PreparedVolume::from_path(path)),
                 (true, false) => {
                     self.mount_disk(source, &mount_point, &volume.spec.mount_options)
                         .await?;
@@ -115,7 +121,7 @@ impl LocalVolumes {
                         ownership::apply_fs_group_once(context.pod, &mount_point, &mount_point)
                             .await?;
                     }
-                    return Ok(PreparedVolume::at(mount_point));
+                    return Ok(PreparedVolume::from_path(mount_point));
                 }
                 (false, false) if found.is_dir() => {}
                 (false, is_block) => return Err(wrong_type(&path, is_block)),
@@ -133,7 +139,7 @@ impl LocalVolumes {
         };
         Ok(PreparedVolume {
             path,
-            limit,
+            size_limit: limit,
             unsupported_mount_options,
         })
     }
@@ -162,26 +168,26 @@ impl LocalVolumes {
     }
 
     /// Limits a provisioned volume to its current size.
-    pub(super) async fn limit(
+    pub(super) async fn apply_size_limit(
         &self,
         volume: &PersistentVolume,
         source: &LocalSource,
     ) -> Result<SizeLimit, VolumeError> {
         let (limits, dir, size) = (
-            self.limits.clone(),
+            self.size_limits.clone(),
             source.path.clone(),
             volume.size_bytes(),
         );
-        let limited = tokio::task::spawn_blocking(move || limits.limit(&dir, size));
+        let limited = tokio::task::spawn_blocking(move || limits.set_limit(&dir, size));
         blocking::join(limited).await
     }
 }
 
 /// Creates a volume's directory. It gets its final name only after its quota project is assigned.
 fn create(limits: &SizeLimits, dir: &Path, group: Option<u32>) -> Result<(), VolumeError> {
-    let unfinished = empty_dir::create_temporary_dir(dir, group)?;
-    limits.assign_project(&unfinished)?;
-    limits.rename(&unfinished, dir)
+    let temporary = empty_dir::create_temporary_dir(dir, group)?;
+    limits.assign_project(&temporary)?;
+    limits.rename(&temporary, dir)
 }
 
 fn wrong_type(path: &Path, is_block: bool) -> VolumeError {

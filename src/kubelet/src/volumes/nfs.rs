@@ -24,7 +24,7 @@ const MOUNT: Program = Program {
     package: "mount",
 };
 /// The program that `mount` runs for NFS. It reads the host's NFS configuration, and starts the daemon for locks.
-const HELPER: &str = "/sbin/mount.nfs";
+const MOUNT_HELPER: &str = "/sbin/mount.nfs";
 /// The time for a mount without the helper. After it the attempt counts as failed, and its result is discarded.
 const KERNEL_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -32,7 +32,7 @@ const KERNEL_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) struct NfsPlugin {
     mounts: Arc<dyn Mounts>,
     /// Limits the threads that wait for servers to one for each volume.
-    attempts: PathLocks,
+    attempt_locks: PathLocks,
 }
 
 impl NfsPlugin {
@@ -41,7 +41,10 @@ impl NfsPlugin {
 
     pub(super) fn new(mounts: Arc<dyn Mounts>) -> NfsPlugin {
         let attempts = PathLocks::default();
-        NfsPlugin { mounts, attempts }
+        NfsPlugin {
+            mounts,
+            attempt_locks: attempts,
+        }
     }
 
     /// Mounts a volume on a directory, unless it is mounted. It is unmounted with all other mounts of its pod.
@@ -55,11 +58,11 @@ impl NfsPlugin {
             return Ok(dir);
         }
         fs::create_dir_all(&dir).map_err(file_error("create", &dir))?;
-        let mounted = if Path::new(HELPER).exists() {
+        let mounted = if Path::new(MOUNT_HELPER).exists() {
             let args = arguments(source, options, &dir);
             let args: Vec<&str> = args.iter().map(String::as_str).collect();
             let output = MOUNT.run(&args, &[]).await;
-            output.map(drop).map_err(|e| failure(&e, &args))
+            output.map(drop).map_err(|e| failure_message(&e, &args))
         } else {
             let mounted = self.mount_without_helper(&dir, source, options).await;
             mounted.map_err(|why| format!("mount failed: {}: {why}", export(source)))
@@ -86,13 +89,13 @@ impl NfsPlugin {
         let plan = MountPlan::new(&nfs_options)?;
         let (server, export) = (source.server.clone(), export(source));
         let create = async {
-            let attempt = self.attempts.lock(dir).await;
+            let attempt = self.attempt_locks.lock(dir).await;
             let (sender, receiver) = oneshot::channel();
             // Not `spawn_blocking`: the async runtime would wait for such a thread when the process exits.
             let thread = std::thread::Builder::new().spawn(move || {
                 let _attempt = attempt;
-                let created =
-                    resolve(&server).and_then(|each_option| plan.create(&export, &each_option));
+                let created = resolve(&server)
+                    .and_then(|addresses| plan.create_detached_mount(&export, &addresses));
                 let _abandoned = sender.send(created);
             });
             thread.map_err(|e| format!("cannot start a thread: {e}"))?;
@@ -112,7 +115,7 @@ impl NfsPlugin {
             result.or_else(|e| mounts.unmount(&dir).and(Err(e)))
         };
         let remounted = spawn_blocking(remount).await.map_err(|e| e.to_string())?;
-        remounted.map_err(|e| kontiki_base::chain(&e))
+        remounted.map_err(|e| kontiki_base::error_chain(&e))
     }
 }
 
@@ -157,10 +160,10 @@ fn arguments(source: &NfsSource, options: &[String], dir: &Path) -> Vec<String> 
 }
 
 /// Formats a failure like upstream's `mount` package.
-fn failure(e: &CommandError, args: &[&str]) -> String {
+fn failure_message(e: &CommandError, args: &[&str]) -> String {
     let (why, output) = match e {
         CommandError::Failed { stderr, .. } => ("exit status 32".to_owned(), &**stderr),
-        other => (kontiki_base::chain(other), ""),
+        other => (kontiki_base::error_chain(other), ""),
     };
     let args = args.join(" ");
     format!(
@@ -190,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_mount_leaves_no_directory_and_says_why() {
+    async fn a_failed_mount_removes_its_directory_and_reports_the_cause() {
         let dir = tempfile::tempdir().expect("a directory");
         let target = dir.path().join("volume");
         let plugin = NfsPlugin::new(Arc::new(FakeMounts::default()));

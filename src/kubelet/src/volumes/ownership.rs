@@ -18,7 +18,7 @@ const DIRECTORY_MODE: u32 = 0o2770;
 /// The pod's `fsGroup`, which its volumes belong to.
 pub(super) fn fs_group(pod: &Pod) -> Result<Option<u32>, VolumeError> {
     let group = pod.spec.security_context.as_ref().and_then(|s| s.fs_group);
-    group.map(id).transpose()
+    group.map(checked_id).transpose()
 }
 
 /// Returns the `runAsUser` of the containers if all have the same.
@@ -34,7 +34,7 @@ pub(super) fn common_run_as_user(pod: &Pod) -> Result<Option<u32>, VolumeError> 
     });
     let first = users.next().flatten();
     let common = first.filter(|_| users.all(|u| u == first));
-    common.map(id).transpose()
+    common.map(checked_id).transpose()
 }
 
 /// Changes the group of a persistent volume's files to the pod's `fsGroup`, if it has one. With the policy `OnRootMismatch`, a volume whose
@@ -132,7 +132,7 @@ fn change_file(file: &OwnedFd, group: Gid) -> io::Result<FileType> {
     Ok(kind)
 }
 
-fn id(id: i64) -> Result<u32, VolumeError> {
+fn checked_id(id: i64) -> Result<u32, VolumeError> {
     u32::try_from(id).map_err(|_| VolumeError::Invalid(format!("the id {id} is out of range")))
 }
 
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_group_gets_all_files_of_a_volume_and_nothing_outside() {
+    fn the_group_is_changed_on_all_files_of_a_volume_and_on_none_outside() {
         let dir = tempfile::tempdir().expect("a directory");
         let (volume, outside) = (dir.path().join("volume"), dir.path().join("outside"));
         fs::create_dir_all(volume.join("a/b")).expect("created");
@@ -160,16 +160,16 @@ mod tests {
             (found.gid(), found.mode() & 0o7777)
         };
         let before = state(&outside);
-        let give = |group| change_group(&volume, Gid::from_raw(group), true).expect("changed");
-        give(4321);
+        let set_group = |group| change_group(&volume, Gid::from_raw(group), true).expect("changed");
+        set_group(4321);
         assert_eq!(state(&volume.join("a/b/file")), (4321, 0o660));
         assert_eq!(state(&volume.join("a/b")).1 & 0o2770, 0o2770);
         assert_eq!(state(&outside), before);
         // The matching mode of the root directory makes the rest of the volume count as done.
         fs::set_permissions(volume.join("a"), fs::Permissions::from_mode(0o700)).expect("changed");
-        give(4321);
+        set_group(4321);
         assert_eq!(state(&volume.join("a")).1, 0o700);
-        give(4322);
+        set_group(4322);
         assert_eq!(state(&volume.join("a")), (4322, 0o2770));
     }
 
@@ -182,10 +182,10 @@ mod tests {
             let pod_level = json!({"securityContext": {"runAsUser": 7}, "containers": containers});
             common_run_as_user(&pod(pod_level)).expect("in range")
         };
-        let own = json!({"name": "b", "securityContext": {"runAsUser": 8}});
+        let with_other_user = json!({"name": "b", "securityContext": {"runAsUser": 8}});
         assert_eq!(user(json!([{"name": "a"}, {"name": "b"}])), Some(7));
-        assert_eq!(user(json!([{"name": "a"}, own])), None);
-        let unset = pod(json!({"containers": [{"name": "a"}, own]}));
+        assert_eq!(user(json!([{"name": "a"}, with_other_user])), None);
+        let unset = pod(json!({"containers": [{"name": "a"}, with_other_user]}));
         assert_eq!(common_run_as_user(&unset).expect("in range"), None);
     }
 }

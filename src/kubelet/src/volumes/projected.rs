@@ -91,7 +91,7 @@ pub struct ProjectedPlugin {
     mounts: Arc<dyn Mounts>,
     tokens: Arc<TokenCache>,
     /// Held by the thread that writes a volume, which keeps running when its caller is cancelled. The keys are `POD_UID/VOLUME`.
-    writes: PathLocks,
+    write_locks: PathLocks,
 }
 
 #[async_trait]
@@ -111,7 +111,7 @@ impl VolumePlugin for ProjectedPlugin {
         }
         let (dir, group) = (context.dir.clone(), fs_group(context.pod)?);
         let key = Path::new(&context.pod.metadata.uid).join(dir.file_name().unwrap_or_default());
-        let locked = self.writes.lock(&key).await;
+        let locked = self.write_locks.lock(&key).await;
         // A ConfigMap can have ten thousand keys, so this must not run on a thread of the async runtime.
         let written = tokio::task::spawn_blocking(move || {
             let _locked = locked;
@@ -121,7 +121,11 @@ impl VolumePlugin for ProjectedPlugin {
     }
 
     async fn tear_down(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeError> {
-        drop(self.writes.lock(&Path::new(pod_uid).join(volume)).await);
+        drop(
+            self.write_locks
+                .lock(&Path::new(pod_uid).join(volume))
+                .await,
+        );
         Ok(())
     }
 }
@@ -131,13 +135,13 @@ impl ProjectedPlugin {
         ProjectedPlugin {
             mounts,
             tokens,
-            writes: PathLocks::default(),
+            write_locks: PathLocks::default(),
         }
     }
 
     /// Drops the cached tokens of a pod.
-    pub(super) fn forget(&self, pod_uid: &str) {
-        self.tokens.forget(pod_uid);
+    pub(super) fn forget_pod(&self, pod_uid: &str) {
+        self.tokens.forget_pod(pod_uid);
     }
 
     async fn files(

@@ -42,7 +42,7 @@ impl ClaimRelabelling {
     }
 
     /// Removes the records of a pod.
-    pub(super) fn forget(&self, uid: &str) {
+    pub(super) fn forget_pod(&self, uid: &str) {
         self.0.lock().remove(uid);
     }
 
@@ -64,7 +64,7 @@ impl ClaimRelabelling {
         }
     }
 
-    fn mark(
+    fn mark_for_relabelling(
         &self,
         pod: &Pod,
         container: &Container,
@@ -97,7 +97,7 @@ impl Volumes {
         container: &Container,
         mounts: &mut [cri::Mount],
     ) {
-        self.claim_relabelling.mark(pod, container, mounts, |path| {
+        self.claim_relabelling.mark_for_relabelling(pod, container, mounts, |path| {
             kontiki_host::selinux::supports_labels(path).unwrap_or_else(|error| {
                 tracing::warn!(path = %path.display(), %error, "cannot check a volume for SELinux labels");
                 false
@@ -126,7 +126,7 @@ mod tests {
         }
         [false, true].map(|has_labels| {
             let mut mounts = [cri::Mount::default(), cri::Mount::default()];
-            claims.mark(&pod, &pod.spec.containers[0], &mut mounts, |_| has_labels);
+            claims.mark_for_relabelling(&pod, &pod.spec.containers[0], &mut mounts, |_| has_labels);
             assert!(mounts[1].selinux_relabel, "a file of the kubelet");
             mounts[0].selinux_relabel
         })

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kontiki_host::project_quotas::{ProjectId, ProjectQuotas, QuotaError};
 use parking_lot::Mutex;
 
-use super::{VolumeError, entries, file_error};
+use super::{VolumeError, dir_entry_names, file_error};
 
 /// The first id of the projects that limit volumes (upstream's `FirstQuota`).
 const PROJECT_ID_MIN: ProjectId = 1_048_577;
@@ -16,7 +16,7 @@ const PROJECT_ID_MIN: ProjectId = 1_048_577;
 pub(crate) struct SizeLimits {
     quotas: Arc<dyn ProjectQuotas>,
     /// Held while a project id is chosen, and while a directory is renamed, which could hide it from the scan for used ids.
-    choosing: Mutex<()>,
+    project_id_lock: Mutex<()>,
 }
 
 /// Whether the size of a volume is enforced.
@@ -27,7 +27,7 @@ pub(crate) enum SizeLimit {
     Unsupported,
 }
 
-fn outcome(dir: &Path, result: Result<(), QuotaError>) -> Result<SizeLimit, VolumeError> {
+fn to_size_limit(dir: &Path, result: Result<(), QuotaError>) -> Result<SizeLimit, VolumeError> {
     match result {
         Ok(()) => Ok(SizeLimit::Enforced),
         Err(QuotaError::Unsupported) => Ok(SizeLimit::Unsupported),
@@ -39,16 +39,16 @@ impl SizeLimits {
     pub(crate) fn new(quotas: Arc<dyn ProjectQuotas>) -> SizeLimits {
         SizeLimits {
             quotas,
-            choosing: Mutex::default(),
+            project_id_lock: Mutex::default(),
         }
     }
 
     /// Assigns an unused project ID, without a limit, to an empty directory. Existing files would stay outside of the project, and could no
     /// longer be renamed.
     pub(crate) fn assign_project(&self, dir: &Path) -> Result<(), VolumeError> {
-        let _choosing = self.choosing.lock();
+        let _choosing = self.project_id_lock.lock();
         let parent = dir.parent().unwrap_or(dir);
-        let others = entries(parent).into_iter();
+        let others = dir_entry_names(parent).into_iter();
         let others = others.filter_map(|name| self.quotas.project(&parent.join(name)).ok());
         let project = others
             .max()
@@ -57,7 +57,7 @@ impl SizeLimits {
             .max(PROJECT_ID_MIN);
         let assigned = self.quotas.set_project(dir, project);
         // A deleted volume may have had the same id.
-        outcome(
+        to_size_limit(
             dir,
             assigned.and_then(|()| self.quotas.set_limit(dir, project, 0)),
         )
@@ -65,19 +65,19 @@ impl SizeLimits {
     }
 
     /// Limits a directory that has a project.
-    pub(crate) fn limit(&self, dir: &Path, size_bytes: u64) -> Result<SizeLimit, VolumeError> {
+    pub(crate) fn set_limit(&self, dir: &Path, size_bytes: u64) -> Result<SizeLimit, VolumeError> {
         let limited = self.quotas.project(dir).and_then(|project| {
             if project < PROJECT_ID_MIN {
                 return Err(QuotaError::Unsupported);
             }
             self.quotas.set_limit(dir, project, size_bytes)
         });
-        outcome(dir, limited)
+        to_size_limit(dir, limited)
     }
 
     /// Renames a directory, and waits until the new name is on the disk.
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> Result<(), VolumeError> {
-        let choosing = self.choosing.lock();
+        let choosing = self.project_id_lock.lock();
         std::fs::rename(from, to).map_err(file_error("rename", from))?;
         drop(choosing);
         let parent = to.parent().unwrap_or(to);
@@ -102,12 +102,12 @@ mod tests {
             std::fs::create_dir(volume).expect("created");
             limits.assign_project(volume).expect("assigned");
             assert_eq!(
-                limits.limit(volume, size).expect("set"),
+                limits.set_limit(volume, size).expect("set"),
                 SizeLimit::Enforced
             );
         }
         assert_eq!(
-            limits.limit(&old, 3).expect("no error"),
+            limits.set_limit(&old, 3).expect("no error"),
             SizeLimit::Unsupported
         );
         assert_eq!(

@@ -10,31 +10,31 @@ use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags};
 
 use super::{VolumeError, file_error};
 
-/// Mounts the path `sub` of the volume at `base` on `target` and returns the path that containers mount. With `create`, a missing
+/// Mounts the path `sub_path` of the volume at `base` on `target` and returns the path that containers mount. With `create`, a missing
 /// directory is created.
 ///
 /// # Errors
 /// The path leads out of the volume, or cannot be made or mounted.
 pub fn bind(
     base: &Path,
-    sub: &str,
+    sub_path: &str,
     target: &Path,
     create: bool,
     mounts: &dyn Mounts,
 ) -> Result<PathBuf, VolumeError> {
-    if sub.starts_with('/') {
+    if sub_path.starts_with('/') {
         return Err(VolumeError::Invalid(format!(
-            "subPath {sub:?} must not be an absolute path"
+            "subPath {sub_path:?} must not be an absolute path"
         )));
     }
-    let sub = sub.trim_end_matches('/');
-    if sub.is_empty() || sub.split('/').any(|p| p == "..") {
+    let sub_path = sub_path.trim_end_matches('/');
+    if sub_path.is_empty() || sub_path.split('/').any(|p| p == "..") {
         return Err(VolumeError::Invalid(format!(
-            "subPath {sub:?} escapes the volume"
+            "subPath {sub_path:?} escapes the volume"
         )));
     }
     if mounts
-        .mount_points_under(target)?
+        .mount_points_at_or_below(target)?
         .iter()
         .any(|m| m == target)
     {
@@ -42,15 +42,15 @@ pub fn bind(
         mounts.unmount(target)?;
     }
     let root = open(CWD, base).map_err(file_error("open", base))?;
-    let path = base.join(sub);
-    let fd = match open_below(&root, sub) {
+    let path = base.join(sub_path);
+    let fd = match open_below(&root, sub_path) {
         Err(rustix::io::Errno::NOENT) if create => {
             // The new directories have the permissions of the volume, and with setgid its group.
             let mode = rustix::fs::fstat(&root)
                 .map_err(|e| file_error("read the attributes of", base)(e.into()))?
                 .st_mode;
             let mode = Mode::from_raw_mode(mode & 0o2777);
-            create_below(root, sub, mode).map_err(|e| file_error("create", &path)(e.into()))?
+            create_below(root, sub_path, mode).map_err(|e| file_error("create", &path)(e.into()))?
         }
         other => other.map_err(|e| file_error("open", &path)(e.into()))?,
     };
@@ -92,11 +92,11 @@ fn open(dir: impl rustix::fd::AsFd, path: &Path) -> Result<OwnedFd, std::io::Err
     )?)
 }
 
-fn open_below(root: &OwnedFd, sub: &str) -> Result<OwnedFd, rustix::io::Errno> {
+fn open_below(root: &OwnedFd, sub_path: &str) -> Result<OwnedFd, rustix::io::Errno> {
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     rustix::fs::openat2(
         root,
-        sub,
+        sub_path,
         OFlags::PATH | OFlags::CLOEXEC,
         Mode::empty(),
         resolve,
@@ -104,9 +104,9 @@ fn open_below(root: &OwnedFd, sub: &str) -> Result<OwnedFd, rustix::io::Errno> {
 }
 
 /// Creates the directories of a sub-path one by one, each relative to its open parent.
-fn create_below(root: OwnedFd, sub: &str, mode: Mode) -> Result<OwnedFd, rustix::io::Errno> {
+fn create_below(root: OwnedFd, sub_path: &str, mode: Mode) -> Result<OwnedFd, rustix::io::Errno> {
     let mut dir = root;
-    for part in sub.split('/').filter(|p| !p.is_empty() && *p != ".") {
+    for part in sub_path.split('/').filter(|p| !p.is_empty() && *p != ".") {
         dir = match open_below(&dir, part) {
             Err(rustix::io::Errno::NOENT) => {
                 rustix::fs::mkdirat(&dir, part, mode)?;
@@ -145,7 +145,10 @@ mod tests {
         assert_eq!(made.mode() & 0o7777, open_to_all.mode());
         bind(&base, "fine/b", &target, false, &mounts).expect("bound");
         assert_eq!(
-            mounts.mount_points_under(&target).expect("listed").len(),
+            mounts
+                .mount_points_at_or_below(&target)
+                .expect("listed")
+                .len(),
             1,
             "bound once, not twice"
         );

@@ -20,7 +20,7 @@ mod image_views;
 mod in_vm;
 mod sub_paths;
 
-const UID: &str = "u";
+const POD_UID: &str = "u";
 /// The socket of the runtime in the root directory. Only tests of image volumes serve it.
 const RUNTIME_SOCKET: &str = "cri.sock";
 
@@ -30,16 +30,16 @@ const RUNTIME_SOCKET: &str = "cri.sock";
 )]
 fn pod(spec: Value) -> Pod {
     serde_json::from_value(
-        json!({"metadata": {"name": "p", "namespace": "n", "uid": UID}, "spec": spec}),
+        json!({"metadata": {"name": "p", "namespace": "n", "uid": POD_UID}, "spec": spec}),
     )
     .expect("a pod")
 }
 
-fn volumes(root: &Path, mounts: Arc<dyn Mounts>) -> Volumes {
-    volumes_of(&FakeApi::default(), root, mounts)
+fn new_volumes(root: &Path, mounts: Arc<dyn Mounts>) -> Volumes {
+    new_volumes_with_api(&FakeApi::default(), root, mounts)
 }
 
-fn volumes_of(api: &FakeApi, root: &Path, mounts: Arc<dyn Mounts>) -> Volumes {
+fn new_volumes_with_api(api: &FakeApi, root: &Path, mounts: Arc<dyn Mounts>) -> Volumes {
     let client = Client::new(api.api(), "kubelet");
     let runtime = Runtime::new(&root.join(RUNTIME_SOCKET));
     let mut config = crate::testing::config();
@@ -62,10 +62,10 @@ async fn set_up(
         terminating: &CancellationToken::new(),
     };
     let set_up = volumes.set_up(pod, inputs).await;
-    set_up.map_err(|e| kontiki_base::chain(&e))
+    set_up.map_err(|e| kontiki_base::error_chain(&e))
 }
 
-fn keys() -> ConfigObjects {
+fn objects_with_secret() -> ConfigObjects {
     let mut objects = ConfigObjects::default();
     objects.insert_secret("keys", Some([("k".to_owned(), b"v".to_vec())].into()));
     objects
@@ -85,15 +85,17 @@ async fn volumes_are_completed_after_a_missing_secret_and_after_a_reboot() {
         "containers": [{"name": "c"}],
     }));
     let before_boot = Arc::new(FakeMounts::default());
-    let pod_volumes = volumes(dir.path(), before_boot.clone());
-    let mut none = ConfigObjects::default();
-    none.insert_secret("keys", None);
-    let late = set_up(&pod_volumes, &pod, &none)
+    let pod_volumes = new_volumes(dir.path(), before_boot.clone());
+    let mut without_secret = ConfigObjects::default();
+    without_secret.insert_secret("keys", None);
+    let error = set_up(&pod_volumes, &pod, &without_secret)
         .await
         .expect_err("it is missing");
     let text = "MountVolume.SetUp failed for volume \"keys\" : secret \"keys\" not found";
-    assert_eq!(late, text);
-    let paths = set_up(&pod_volumes, &pod, &keys()).await.expect("set up");
+    assert_eq!(error, text);
+    let paths = set_up(&pod_volumes, &pod, &objects_with_secret())
+        .await
+        .expect("set up");
     let mode = |p: &Path| fs::metadata(p).expect("there").mode() & 0o7777;
     assert_eq!(mode(&paths["keys"].join("k")), 0o440);
     assert_eq!(mode(&paths["disk"]), 0o2777);
@@ -101,11 +103,13 @@ async fn volumes_are_completed_after_a_missing_secret_and_after_a_reboot() {
     // Changes by containers are kept, and tmpfs volumes are mounted again.
     fs::set_permissions(&paths["disk"], fs::Permissions::from_mode(0o700)).expect("changed");
     let after_boot = Arc::new(FakeMounts::default());
-    let pod_volumes = volumes(dir.path(), after_boot.clone());
-    set_up(&pod_volumes, &pod, &keys()).await.expect("set up");
+    let pod_volumes = new_volumes(dir.path(), after_boot.clone());
+    set_up(&pod_volumes, &pod, &objects_with_secret())
+        .await
+        .expect("set up");
     assert_eq!(mode(&paths["disk"]), 0o700);
     for mounts in [before_boot, after_boot] {
-        let mut mounted = mounts.mount_points_under(dir.path()).expect("listed");
+        let mut mounted = mounts.mount_points_at_or_below(dir.path()).expect("listed");
         mounted.sort();
         assert_eq!(mounted, [paths["fast"].clone(), paths["keys"].clone()]);
     }
@@ -139,7 +143,7 @@ impl Mounts for SlowMounts {
         Ok(())
     }
 
-    fn mount_points_under(&self, _: &Path) -> Result<Vec<PathBuf>, MountError> {
+    fn mount_points_at_or_below(&self, _: &Path) -> Result<Vec<PathBuf>, MountError> {
         let ran = self.0.lock().recv_timeout(Duration::from_secs(10));
         ran.expect("the async runtime is not blocked");
         Ok(Vec::new())
@@ -149,37 +153,37 @@ impl Mounts for SlowMounts {
 #[tokio::test]
 async fn removing_volumes_does_not_block_the_async_runtime() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (ran, runs) = mpsc::channel();
-    let pod_volumes = volumes(dir.path(), Arc::new(SlowMounts(runs.into())));
-    let file = pod_volumes.pod_dir(UID).join("volumes/x");
+    let (sender, receiver) = mpsc::channel();
+    let pod_volumes = new_volumes(dir.path(), Arc::new(SlowMounts(receiver.into())));
+    let file = pod_volumes.pod_dir(POD_UID).join("volumes/x");
     fs::create_dir_all(&file).expect("made");
     let other = async {
         // The mounts are listed before and after they are unmounted.
         for () in [(), ()] {
-            ran.send(()).expect("awaited");
+            sender.send(()).expect("awaited");
         }
     };
     let (removed, ()) = tokio::join!(
-        pod_volumes.tear_down(UID, vec![pod_volumes.pod_dir(UID)]),
+        pod_volumes.tear_down(POD_UID, vec![pod_volumes.pod_dir(POD_UID)]),
         other
     );
     removed.expect("removed");
-    assert!(!pod_volumes.pod_dir(UID).exists());
+    assert!(!pod_volumes.pod_dir(POD_UID).exists());
 }
 
 #[tokio::test]
 async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod() {
     let dir = tempfile::tempdir().expect("a directory");
     let api = FakeApi::default();
-    let pod_volumes = volumes_of(&api, dir.path(), Arc::new(FakeMounts::default()));
+    let pod_volumes = new_volumes_with_api(&api, dir.path(), Arc::new(FakeMounts::default()));
     let group = fs::metadata(dir.path()).expect("there").gid();
     let pod = pod(json!({
         "securityContext": {"fsGroup": group},
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data", "readOnly": true}}],
         "containers": [{"name": "c", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
     }));
-    let none = ConfigObjects::default();
-    let set_up = async || set_up(&pod_volumes, &pod, &none).await;
+    let no_objects = ConfigObjects::default();
+    let set_up = async || set_up(&pod_volumes, &pod, &no_objects).await;
     let message = |e: Result<VolumePaths, String>| {
         let text = e.expect_err("not yet");
         let (_, cause) = text.split_once(" : ").expect("it names the step");
@@ -235,7 +239,7 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
         read_only: false,
     });
     let inputs = VolumeInputs {
-        objects: &none,
+        objects: &no_objects,
         downward: &DownwardContext::default(),
         terminating: &CancellationToken::new(),
     };
@@ -249,7 +253,7 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
 
     fs::write(path.join("file"), vec![1; 1 << 20]).expect("written");
     pod_volumes.used_claims.measure(&pod_volumes.csi).await;
-    let stats = pod_volumes.used_claims.volume_stats(UID).remove(0);
+    let stats = pod_volumes.used_claims.volume_stats(POD_UID).remove(0);
     assert_eq!(stats["pvcRef"], json!({"namespace": "n", "name": "data"}));
     assert_eq!(stats["capacityBytes"], 2_u64 << 30);
     assert_eq!(
@@ -259,7 +263,7 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
     assert!(pod_volumes.used_claims.volume_stats("another").is_empty());
 
     pod_volumes
-        .tear_down(UID, pod_volumes.volume_dirs(UID).into())
+        .tear_down(POD_UID, pod_volumes.volume_dirs(POD_UID).into())
         .await
         .expect("torn down");
     assert!(path.exists(), "the volume outlives the pod");
@@ -275,7 +279,7 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
 async fn the_directory_of_a_local_volume_that_was_created_by_hand_has_to_exist() {
     let dir = tempfile::tempdir().expect("a directory");
     let api = FakeApi::default();
-    let pod_volumes = volumes_of(&api, dir.path(), Arc::new(FakeMounts::default()));
+    let pod_volumes = new_volumes_with_api(&api, dir.path(), Arc::new(FakeMounts::default()));
     let pod =
         pod(json!({"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}));
     let claim = json!({"metadata": {"namespace": "n", "name": "data"}, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
@@ -286,14 +290,16 @@ async fn the_directory_of_a_local_volume_that_was_created_by_hand_has_to_exist()
         known::persistentvolumes(),
         json!({"metadata": {"name": "v"}, "spec": spec}),
     );
-    let none = ConfigObjects::default();
-    let text = set_up(&pod_volumes, &pod, &none)
+    let no_objects = ConfigObjects::default();
+    let text = set_up(&pod_volumes, &pod, &no_objects)
         .await
         .expect_err("it is missing");
     assert!(text.contains("cannot find"), "{text}");
     fs::create_dir(&path).expect("created");
     assert_eq!(
-        set_up(&pod_volumes, &pod, &none).await.expect("it exists")["data"],
+        set_up(&pod_volumes, &pod, &no_objects)
+            .await
+            .expect("it exists")["data"],
         path
     );
 }
@@ -303,7 +309,7 @@ async fn a_local_directory_has_its_mount_options_and_a_tmpfs_the_limit_of_its_po
     use rustix::fs::{StatVfsMountFlags, statvfs};
     let dir = tempfile::tempdir().expect("a directory");
     let api = FakeApi::default();
-    let pod_volumes = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
+    let pod_volumes = new_volumes_with_api(&api, dir.path(), Arc::new(KernelMounts));
     let pod = pod(json!({
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}, {"name": "fast", "emptyDir": {"medium": "Memory"}}],
         "containers": [{"name": "c", "resources": {"limits": {"memory": "8Mi"}}}],
@@ -322,7 +328,7 @@ async fn a_local_directory_has_its_mount_options_and_a_tmpfs_the_limit_of_its_po
     let [data, fast] = ["data", "fast"].map(|name| statvfs(&paths[name]).expect("mounted"));
     fs::write(paths["data"].join("file"), "kept").expect("written");
     let torn_down = pod_volumes
-        .tear_down(UID, vec![pod_volumes.pod_dir(UID)])
+        .tear_down(POD_UID, vec![pod_volumes.pod_dir(POD_UID)])
         .await;
     torn_down.expect("torn down");
     assert!(data.f_flag.contains(StatVfsMountFlags::NOEXEC));
@@ -334,7 +340,7 @@ async fn a_local_directory_has_its_mount_options_and_a_tmpfs_the_limit_of_its_po
 async fn the_claim_of_an_ephemeral_volume_has_to_be_owned_by_its_pod() {
     let dir = tempfile::tempdir().expect("a directory");
     let api = FakeApi::default();
-    let pod_volumes = volumes_of(&api, dir.path(), Arc::new(FakeMounts::default()));
+    let pod_volumes = new_volumes_with_api(&api, dir.path(), Arc::new(FakeMounts::default()));
     let pod = pod(json!({
         "volumes": [{"name": "data", "ephemeral": {"volumeClaimTemplate": {}}}],
         "containers": [{"name": "c"}],

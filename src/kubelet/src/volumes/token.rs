@@ -69,12 +69,12 @@ impl TokenCache {
         &self,
         pod: &Pod,
         audience: Option<&str>,
-        seconds: i64,
+        expiration_seconds: i64,
     ) -> Result<ServiceAccountToken, CallError> {
         let key = (
             pod.metadata.uid.clone(),
             audience.map(str::to_owned),
-            seconds,
+            expiration_seconds,
         );
         let cached = self
             .tokens
@@ -86,9 +86,13 @@ impl TokenCache {
         {
             return Ok(token.clone());
         }
-        match (self.request(pod, audience, seconds).await, cached) {
+        match (
+            self.request(pod, audience, expiration_seconds).await,
+            cached,
+        ) {
             (Ok(token), _) => {
-                let validity = Duration::from_secs(u64::try_from(seconds).unwrap_or(3600));
+                let validity =
+                    Duration::from_secs(u64::try_from(expiration_seconds).unwrap_or(3600));
                 let renew_after = (validity * u32::try_from(RENEW_AFTER_PERCENT).unwrap_or(80)
                     / 100)
                     .min(RENEW_AFTER_MAX);
@@ -108,7 +112,7 @@ impl TokenCache {
             (Err(e), Some((token, _))) if !token.has_expired(SystemClock.now()) => {
                 tracing::warn!(
                     pod = pod.key(),
-                    error = kontiki_base::chain(&e),
+                    error = kontiki_base::error_chain(&e),
                     "cannot renew a service-account token, using the cached one"
                 );
                 Ok(token)
@@ -121,7 +125,7 @@ impl TokenCache {
         &self,
         pod: &Pod,
         audience: Option<&str>,
-        seconds: i64,
+        expiration_seconds: i64,
     ) -> Result<ServiceAccountToken, CallError> {
         let metadata = &pod.metadata;
         let body = json!({
@@ -129,7 +133,7 @@ impl TokenCache {
             "kind": "TokenRequest",
             "spec": {
                 "audiences": audience.map(|a| vec![a]).unwrap_or_default(),
-                "expirationSeconds": seconds,
+                "expirationSeconds": expiration_seconds,
                 "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": metadata.name, "uid": metadata.uid},
             },
         });
@@ -162,7 +166,7 @@ impl TokenCache {
     }
 
     /// Drops the tokens of a pod.
-    pub fn forget(&self, uid: &str) {
+    pub fn forget_pod(&self, uid: &str) {
         self.tokens.lock().retain(|(u, _, _), _| u != uid);
     }
 }
@@ -184,37 +188,41 @@ mod tests {
     /// A fake API server that issues a new token at each call, unless it is down.
     #[derive(Default)]
     struct TokenApi {
-        given: AtomicU32,
-        down: AtomicBool,
-        body: Mutex<Value>,
+        issued_count: AtomicU32,
+        is_down: AtomicBool,
+        last_request_body: Mutex<Value>,
         expiration_timestamp: &'static str,
     }
 
-    fn down() -> CallError {
+    fn unavailable() -> CallError {
         CallError::Unavailable {
             reason: "it is down".into(),
-            maybe_done: false,
+            maybe_executed: false,
         }
     }
 
     #[async_trait]
     impl Api for TokenApi {
-        async fn call(&self, q: Request) -> Result<Bytes, CallError> {
-            if self.down.load(Ordering::SeqCst) {
-                return Err(down());
+        async fn call(&self, request: Request) -> Result<Bytes, CallError> {
+            if self.is_down.load(Ordering::SeqCst) {
+                return Err(unavailable());
             }
             assert_eq!(
-                (q.namespace.as_str(), q.name.as_str(), q.subresource),
+                (
+                    request.namespace.as_str(),
+                    request.name.as_str(),
+                    request.subresource
+                ),
                 ("n", "default", "token")
             );
-            *self.body.lock() = serde_json::from_slice(&q.body).expect("JSON");
-            let n = self.given.fetch_add(1, Ordering::SeqCst);
+            *self.last_request_body.lock() = serde_json::from_slice(&request.body).expect("JSON");
+            let n = self.issued_count.fetch_add(1, Ordering::SeqCst);
             let status = json!({"token": format!("token-{n}"), "expirationTimestamp": self.expiration_timestamp});
             Ok(Bytes::from(json!({"status": status}).to_string()))
         }
 
         async fn list(&self, _: &'static Resource, _: ListParams) -> Result<ListPage, CallError> {
-            Err(down())
+            Err(unavailable())
         }
 
         async fn watch(
@@ -222,7 +230,7 @@ mod tests {
             _: &'static Resource,
             _: WatchParams,
         ) -> Result<WatchStream, CallError> {
-            Err(down())
+            Err(unavailable())
         }
     }
 
@@ -238,13 +246,16 @@ mod tests {
         )
         .expect("a pod");
         let first = tokens.get(&pod, Some("x"), 3600).await.expect("issued");
-        assert_eq!(api.body.lock()["spec"]["audiences"], json!(["x"]));
+        assert_eq!(
+            api.last_request_body.lock()["spec"]["audiences"],
+            json!(["x"])
+        );
         assert_eq!(
             tokens.get(&pod, Some("x"), 3600).await.expect("cached"),
             first
         );
         tokio::time::advance(Duration::from_secs(3000)).await;
-        api.down.store(true, Ordering::SeqCst);
+        api.is_down.store(true, Ordering::SeqCst);
         assert_eq!(
             tokens
                 .get(&pod, Some("x"), 3600)
@@ -252,7 +263,7 @@ mod tests {
                 .expect("still cached"),
             first
         );
-        api.down.store(false, Ordering::SeqCst);
+        api.is_down.store(false, Ordering::SeqCst);
         assert_ne!(
             tokens.get(&pod, Some("x"), 3600).await.expect("renewed"),
             first
@@ -270,7 +281,7 @@ mod tests {
             serde_json::from_value(json!({"metadata": {"namespace": "n"}})).expect("a pod");
         tokens.get(&pod, None, 3600).await.expect("issued");
         tokio::time::advance(Duration::from_secs(3601)).await;
-        api.down.store(true, Ordering::SeqCst);
+        api.is_down.store(true, Ordering::SeqCst);
         assert!(tokens.get(&pod, None, 3600).await.is_err());
     }
 }

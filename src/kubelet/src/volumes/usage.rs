@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_api::object::time_text;
-use kontiki_base::{Metrics, Tasks, chain};
+use kontiki_base::{Metrics, Tasks, error_chain};
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -48,9 +48,9 @@ pub struct UsedClaims {
     /// By the uid of the pod and the name of its volume.
     claims: Mutex<BTreeMap<(String, String), UsedClaim>>,
     /// The last measurement, and when it ended.
-    measured: Mutex<(BTreeMap<ClaimLabels, VolumeUsage>, Timestamp)>,
+    last_measurement: Mutex<(BTreeMap<ClaimLabels, VolumeUsage>, Timestamp)>,
     /// The paths that a thread still reads. A file system on the network can block it forever.
-    reading: Arc<Mutex<HashSet<PathBuf>>>,
+    paths_being_read: Arc<Mutex<HashSet<PathBuf>>>,
 }
 
 impl UsedClaims {
@@ -71,7 +71,7 @@ impl UsedClaims {
 
     /// The `VolumeStats` of the stats API for the measured claims of a pod.
     pub(crate) fn volume_stats(&self, pod_uid: &str) -> Vec<serde_json::Value> {
-        let (claims, measured) = (self.claims.lock(), self.measured.lock());
+        let (claims, measured) = (self.claims.lock(), self.last_measurement.lock());
         let pod_claims = claims.iter().filter(|((uid, _), _)| uid == pod_uid);
         let stats = pod_claims.filter_map(|((_, volume), UsedClaim { labels, .. })| {
             let u = measured.0.get(labels)?;
@@ -115,13 +115,13 @@ impl UsedClaims {
                     let claim = labels.persistentvolumeclaim;
                     tracing::debug!(
                         claim,
-                        error = chain(&e),
+                        error = error_chain(&e),
                         "cannot measure the usage of a volume"
                     );
                 }
             }
         }
-        *self.measured.lock() = (usages.iter().cloned().collect(), Timestamp::now());
+        *self.last_measurement.lock() = (usages.iter().cloned().collect(), Timestamp::now());
         usages
     }
 
@@ -134,10 +134,10 @@ impl UsedClaims {
             return csi.usage(volume, &claim.path).await;
         }
         let (path, size_bytes) = (claim.path.clone(), claim.size_bytes);
-        if !self.reading.lock().insert(path.clone()) {
+        if !self.paths_being_read.lock().insert(path.clone()) {
             return Ok(None);
         }
-        let reading = self.reading.clone();
+        let reading = self.paths_being_read.clone();
         let read = tokio::task::spawn_blocking(move || {
             let usage = usage_of_directory(&path, size_bytes);
             reading.lock().remove(&path);
@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_metrics_have_upstreams_names_and_end_with_the_claim() {
+    fn the_metrics_have_upstreams_names_and_are_removed_with_the_claim() {
         let registry = Metrics::default();
         let metrics = UsageMetrics::new(&registry);
         let labels = ClaimLabels {

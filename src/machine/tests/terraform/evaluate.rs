@@ -16,20 +16,23 @@ use ipnet::IpNet;
 use crate::module::{Module, ModuleCall};
 
 /// A rendered machine config.
-pub(crate) struct Rendered {
+pub(crate) struct RenderedConfig {
     pub(crate) text: String,
 }
 
 /// The machine configs of all machines in this module and the modules that it calls.
-pub(crate) fn machines(path: &Path, variables: &Map<String, Value>) -> Vec<Rendered> {
+pub(crate) fn render_machine_configs(
+    path: &Path,
+    variables: &Map<String, Value>,
+) -> Vec<RenderedConfig> {
     let mut found = Vec::new();
-    run(path, variables, &mut found);
+    evaluate_module(path, variables, &mut found);
     found
 }
 
 /// The outputs of a module.
 pub(crate) fn outputs(path: &Path, variables: &Map<String, Value>) -> Map<String, Value> {
-    run(path, variables, &mut Vec::new())
+    evaluate_module(path, variables, &mut Vec::new())
 }
 
 /// A value that can be evaluated once everything that it refers to has a value.
@@ -38,23 +41,23 @@ enum Pending<'a> {
     Call(&'a ModuleCall),
 }
 
-fn run(
+fn evaluate_module(
     path: &Path,
     variables: &Map<String, Value>,
-    found: &mut Vec<Rendered>,
+    rendered: &mut Vec<RenderedConfig>,
 ) -> Map<String, Value> {
     let module = Module::read(path);
-    let mut known = placeholders(&module);
+    let mut scope = placeholders(&module);
     let mut values = Map::new();
     for (name, default) in &module.variables {
         let value = variables.get(name).cloned().or_else(|| {
             let default = default.as_ref()?;
-            Some(default.evaluate(&context(&known)).expect("a default"))
+            Some(default.evaluate(&context(&scope)).expect("a default"))
         });
         let value = value.unwrap_or_else(|| panic!("{} needs the variable {name}", path.display()));
         values.insert(name.clone(), value);
     }
-    known.insert("var".into(), Value::Object(values));
+    scope.insert("var".into(), Value::Object(values));
     let locals = module
         .locals
         .iter()
@@ -68,12 +71,12 @@ fn run(
         let (mut done, mut errors) = (Vec::new(), Vec::new());
         for ((kind, name), p) in &pending {
             let result = match p {
-                Pending::Local(e) => e.evaluate(&context(&known)).map_err(|e| e.to_string()),
-                Pending::Call(c) => call(c, &known, found),
+                Pending::Local(e) => e.evaluate(&context(&scope)).map_err(|e| e.to_string()),
+                Pending::Call(c) => evaluate_call(c, &scope, rendered),
             };
             match result {
                 Ok(value) => {
-                    let all = known
+                    let all = scope
                         .entry((*kind).into())
                         .or_insert_with(|| Value::Object(Map::new()));
                     all.as_object_mut()
@@ -94,7 +97,7 @@ fn run(
     }
     let outputs = module.outputs.iter();
     let outputs = outputs.map(|(name, e)| {
-        let value = e.evaluate(&context(&known));
+        let value = e.evaluate(&context(&scope));
         (
             name.clone(),
             value.unwrap_or_else(|e| panic!("{}: output {name}: {e}", path.display())),
@@ -104,32 +107,32 @@ fn run(
 }
 
 /// Evaluates a module call, once for each instance of its `count`.
-fn call(
+fn evaluate_call(
     call: &ModuleCall,
-    known: &BTreeMap<String, Value>,
-    found: &mut Vec<Rendered>,
+    scope: &BTreeMap<String, Value>,
+    rendered: &mut Vec<RenderedConfig>,
 ) -> Result<Value, String> {
-    let evaluate = |e: &Expression, known: &BTreeMap<String, Value>| {
-        e.evaluate(&context(known)).map_err(|e| e.to_string())
+    let evaluate = |e: &Expression, scope: &BTreeMap<String, Value>| {
+        e.evaluate(&context(scope)).map_err(|e| e.to_string())
     };
     let count = call
         .count
         .as_ref()
-        .map(|c| evaluate(c, known))
+        .map(|c| evaluate(c, scope))
         .transpose()?;
     let times = count.as_ref().map_or(1, |c| c.as_u64().expect("a number"));
     let mut all = Vec::new();
     for index in 0..times {
-        let mut known = known.clone();
-        known.insert("count".into(), hcl::value!({ index = index }));
+        let mut scope = scope.clone();
+        scope.insert("count".into(), hcl::value!({ index = index }));
         let arguments = call.arguments.iter();
-        let given = arguments.map(|(name, e)| Ok((name.clone(), evaluate(e, &known)?)));
+        let given = arguments.map(|(name, e)| Ok((name.clone(), evaluate(e, &scope)?)));
         all.push(given.collect::<Result<Map<String, Value>, String>>()?);
     }
     let outputs = all.iter().map(|given| {
-        let outputs = run(&call.source, given, found);
+        let outputs = evaluate_module(&call.source, given, rendered);
         if let Some(text) = outputs.get("user_data").and_then(Value::as_str) {
-            found.push(Rendered {
+            rendered.push(RenderedConfig {
                 text: text.to_owned(),
             });
         }
@@ -150,18 +153,18 @@ fn placeholders(module: &Module) -> BTreeMap<String, Value> {
             continue;
         }
         let text = path.join("-").replace('_', "-");
-        let mut at = out
+        let mut current = out
             .entry(path[0].clone())
             .or_insert_with(|| Value::Object(Map::new()));
         for name in &path[1..] {
-            if !at.is_object() {
-                *at = Value::Object(Map::new());
+            if !current.is_object() {
+                *current = Value::Object(Map::new());
             }
-            let fields = at.as_object_mut().expect("an object");
-            at = fields.entry(name.clone()).or_insert(Value::Null);
+            let fields = current.as_object_mut().expect("an object");
+            current = fields.entry(name.clone()).or_insert(Value::Null);
         }
-        if at.is_null() {
-            *at = Value::from(text);
+        if current.is_null() {
+            *current = Value::from(text);
         }
     }
     out
@@ -170,9 +173,9 @@ fn placeholders(module: &Module) -> BTreeMap<String, Value> {
 /// A function of the language.
 type Function = fn(FuncArgs) -> Result<Value, String>;
 
-fn context(known: &BTreeMap<String, Value>) -> Context<'static> {
+fn context(scope: &BTreeMap<String, Value>) -> Context<'static> {
     let mut context = Context::new();
-    for (name, value) in known {
+    for (name, value) in scope {
         context.declare_var(name.as_str(), value.clone());
     }
     let functions: [(&str, Function); 11] = [
@@ -219,39 +222,39 @@ fn net(v: &Value) -> Result<IpNet, String> {
         .map_err(|_| format!("{v} is not an address range"))
 }
 
-fn cidr_host(a: FuncArgs) -> Result<Value, String> {
-    let (net, n) = (net(&a[0])?, number(&a[1])?);
+fn cidr_host(args: FuncArgs) -> Result<Value, String> {
+    let (net, n) = (net(&args[0])?, number(&args[1])?);
     let n = usize::try_from(n).expect("it fits");
     // Counted from the network address, which `hosts` omits.
     let host = net.hosts().nth(n - 1).ok_or("no such host")?;
     Ok(host.to_string().into())
 }
 
-fn cidr_subnet(a: FuncArgs) -> Result<Value, String> {
-    let (net, bits, n) = (net(&a[0])?, number(&a[1])?, number(&a[2])?);
+fn cidr_subnet(args: FuncArgs) -> Result<Value, String> {
+    let (net, bits, n) = (net(&args[0])?, number(&args[1])?, number(&args[2])?);
     let prefix = net.prefix_len() + u8::try_from(bits).expect("it fits");
     let mut subnets = net.subnets(prefix).map_err(|e| e.to_string())?;
     let subnet = subnets.nth(usize::try_from(n).expect("it fits"));
     Ok(subnet.ok_or("no such subnet")?.to_string().into())
 }
 
-fn length(a: FuncArgs) -> Result<Value, String> {
-    match &a[0] {
+fn length(args: FuncArgs) -> Result<Value, String> {
+    match &args[0] {
         Value::Array(items) => Ok(items.len().into()),
         Value::Object(fields) => Ok(fields.len().into()),
         other => Err(format!("{other} has no length")),
     }
 }
 
-fn concat(a: FuncArgs) -> Result<Value, String> {
-    let lists = a.iter().map(|l| l.as_array().ok_or("not a list"));
+fn concat(args: FuncArgs) -> Result<Value, String> {
+    let lists = args.iter().map(|l| l.as_array().ok_or("not a list"));
     let lists: Vec<_> = lists.collect::<Result<_, _>>()?;
     Ok(Value::Array(lists.into_iter().flatten().cloned().collect()))
 }
 
-fn merge(a: FuncArgs) -> Result<Value, String> {
+fn merge(args: FuncArgs) -> Result<Value, String> {
     let mut all = Map::new();
-    for fields in a.iter() {
+    for fields in args.iter() {
         let fields = fields.as_object().ok_or("not an object")?;
         all.extend(fields.clone());
     }

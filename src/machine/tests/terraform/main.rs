@@ -6,18 +6,18 @@ mod module;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use evaluate::Rendered;
+use evaluate::RenderedConfig;
 use hcl::{Map, Value, value};
 use kontiki_machine::Role;
 use module::Module;
 
-fn directory(name: &str) -> PathBuf {
+fn terraform_directory(name: &str) -> PathBuf {
     let top = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../terraform");
     top.join(name).canonicalize().expect(name)
 }
 
-fn all(kind: &str) -> Vec<PathBuf> {
-    let dirs = std::fs::read_dir(directory(kind)).expect("modules");
+fn terraform_subdirectories(kind: &str) -> Vec<PathBuf> {
+    let dirs = std::fs::read_dir(terraform_directory(kind)).expect("modules");
     let mut dirs: Vec<PathBuf> = dirs.map(|d| d.expect("a directory").path()).collect();
     dirs.sort();
     dirs
@@ -43,7 +43,10 @@ fn variables() -> Map<String, Value> {
 
 #[test]
 fn all_references_resolve_and_all_declarations_are_used() {
-    let (modules, examples) = (all("modules"), all("examples"));
+    let (modules, examples) = (
+        terraform_subdirectories("modules"),
+        terraform_subdirectories("examples"),
+    );
     assert!(modules.len() >= 7 && examples.len() >= 6);
     let problems: Vec<String> = modules
         .iter()
@@ -55,11 +58,11 @@ fn all_references_resolve_and_all_declarations_are_used() {
 
 #[test]
 fn the_machine_configs_of_all_examples_are_valid() {
-    for dir in all("examples") {
-        let rendered = evaluate::machines(&dir, &variables());
+    for dir in terraform_subdirectories("examples") {
+        let rendered = evaluate::render_machine_configs(&dir, &variables());
         let configs: Vec<_> = rendered
             .iter()
-            .map(|Rendered { text, .. }| {
+            .map(|RenderedConfig { text, .. }| {
                 kontiki_machine::parse(text)
                     .unwrap_or_else(|e| panic!("{}:\n{e}\n{text}", dir.display()))
             })
@@ -78,7 +81,8 @@ fn the_machine_configs_of_all_examples_are_valid() {
 
 #[test]
 fn the_config_variable_applies_to_all_machines() {
-    let rendered = evaluate::machines(&directory("examples/hetzner"), &variables());
+    let rendered =
+        evaluate::render_machine_configs(&terraform_directory("examples/hetzner"), &variables());
     // Each machine has an address in the private network.
     let addresses: Vec<_> = rendered
         .iter()
@@ -103,17 +107,17 @@ fn the_config_variable_applies_to_all_machines() {
 fn the_firewalls_open_the_ports_that_the_documentation_names() {
     let page = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../docs/operating.md");
     let page = std::fs::read_to_string(page).expect("the page");
-    let outputs = evaluate::outputs(&directory("modules/ports"), &Map::new());
+    let outputs = evaluate::outputs(&terraform_directory("modules/ports"), &Map::new());
     let rules = outputs["rules"].as_object().expect("rules");
     let ports = |r: &Value| r.as_object()?.get("ports")?.as_str().map(str::to_owned);
     let open: BTreeSet<String> = rules.values().filter_map(ports).collect();
     // Ports on loopback and on Service addresses need no firewall rule.
-    let named: BTreeSet<String> = page
+    let documented: BTreeSet<String> = page
         .lines()
         .filter(|l| !l.contains("loopback") && !l.contains("10.96.0.10 only"))
         .filter_map(|l| l.strip_prefix("| ")?.split([' ', '/']).next())
         .filter(|p| p.starts_with(|c: char| c.is_ascii_digit()))
         .map(str::to_owned)
         .collect();
-    assert_eq!(open, named);
+    assert_eq!(open, documented);
 }

@@ -76,9 +76,9 @@ impl Module {
                 self.variables.insert((*name).into(), attribute("default"));
                 // The type has the syntax of an expression.
                 let mut collector = ReferenceCollector::default();
-                collector.body(&block.body, &["type"]);
+                collector.visit_body(&block.body, &["type"]);
                 self.references
-                    .extend(collector.found.into_iter().filter(|r| r[1] != *name));
+                    .extend(collector.references.into_iter().filter(|r| r[1] != *name));
                 return;
             }
             ("locals", []) => {
@@ -118,8 +118,8 @@ impl Module {
             (other, labels) => panic!("{}: {other} {labels:?}", self.path.display()),
         }
         let mut collector = ReferenceCollector::default();
-        collector.body(&block.body, &[]);
-        self.references.extend(collector.found);
+        collector.visit_body(&block.body, &[]);
+        self.references.extend(collector.references);
     }
 
     /// Unresolved references, unused declarations, and missing or unknown arguments of module calls.
@@ -174,20 +174,20 @@ impl Module {
 /// Collects the references of expressions.
 #[derive(Default)]
 struct ReferenceCollector {
-    found: BTreeSet<Vec<String>>,
+    references: BTreeSet<Vec<String>>,
     /// Local names of `for` expressions and `dynamic` blocks.
     scope: Vec<String>,
 }
 
 impl ReferenceCollector {
-    fn body(&mut self, body: &Body, excluded: &[&str]) {
+    fn visit_body(&mut self, body: &Body, excluded: &[&str]) {
         for structure in body {
             match structure {
                 Structure::Attribute(a) if excluded.contains(&a.key()) => {}
-                Structure::Attribute(a) => self.expression(a.expr()),
+                Structure::Attribute(a) => self.visit_expression(a.expr()),
                 // `ignore_changes` lists arguments of the resource itself.
                 Structure::Block(b) if b.identifier() == "lifecycle" => {
-                    self.body(&b.body, &["ignore_changes"]);
+                    self.visit_body(&b.body, &["ignore_changes"]);
                 }
                 Structure::Block(b) => {
                     let declared = self.scope.len();
@@ -195,84 +195,84 @@ impl ReferenceCollector {
                         self.scope
                             .extend(b.labels.iter().map(|l| l.as_str().to_owned()));
                     }
-                    self.body(&b.body, &[]);
+                    self.visit_body(&b.body, &[]);
                     self.scope.truncate(declared);
                 }
             }
         }
     }
 
-    fn path(&mut self, path: Vec<String>) {
+    fn add_reference(&mut self, path: Vec<String>) {
         if !BUILT_IN.contains(&path[0].as_str()) && !self.scope.contains(&path[0]) {
-            self.found.insert(path);
+            self.references.insert(path);
         }
     }
 
-    fn expression(&mut self, e: &Expression) {
+    fn visit_expression(&mut self, e: &Expression) {
         match e {
             Expression::Null
             | Expression::Bool(_)
             | Expression::Number(_)
             | Expression::String(_) => {}
-            Expression::Array(items) => items.iter().for_each(|i| self.expression(i)),
+            Expression::Array(items) => items.iter().for_each(|i| self.visit_expression(i)),
             Expression::Object(fields) => {
                 for (key, value) in fields {
                     if let hcl::ObjectKey::Expression(key) = key {
                         // A bare key is a literal name.
                         if !matches!(key, Expression::Variable(_)) {
-                            self.expression(key);
+                            self.visit_expression(key);
                         }
                     }
-                    self.expression(value);
+                    self.visit_expression(value);
                 }
             }
             Expression::TemplateExpr(t) => {
-                self.template(&Template::from_expr(t).expect("a template"));
+                self.visit_template(&Template::from_expr(t).expect("a template"));
             }
-            Expression::Variable(v) => self.path(vec![v.as_str().to_owned()]),
+            Expression::Variable(v) => self.add_reference(vec![v.as_str().to_owned()]),
             Expression::Traversal(t) => {
                 let mut path = Vec::new();
                 match &t.expr {
                     Expression::Variable(v) => path.push(v.as_str().to_owned()),
-                    other => self.expression(other),
+                    other => self.visit_expression(other),
                 }
                 for operator in &t.operators {
                     match operator {
                         TraversalOperator::GetAttr(name) if !path.is_empty() => {
                             path.push(name.as_str().to_owned());
                         }
-                        TraversalOperator::Index(i) => self.expression(i),
+                        TraversalOperator::Index(i) => self.visit_expression(i),
                         _ => {}
                     }
                 }
                 if !path.is_empty() {
-                    self.path(path);
+                    self.add_reference(path);
                 }
             }
-            Expression::FuncCall(f) => f.args.iter().for_each(|a| self.expression(a)),
-            Expression::Parenthesis(inner) => self.expression(inner),
+            Expression::FuncCall(f) => f.args.iter().for_each(|a| self.visit_expression(a)),
+            Expression::Parenthesis(inner) => self.visit_expression(inner),
             Expression::Conditional(c) => {
                 for e in [&c.cond_expr, &c.true_expr, &c.false_expr] {
-                    self.expression(e);
+                    self.visit_expression(e);
                 }
             }
             Expression::Operation(o) => match &**o {
-                hcl::expr::Operation::Unary(u) => self.expression(&u.expr),
+                hcl::expr::Operation::Unary(u) => self.visit_expression(&u.expr),
                 hcl::expr::Operation::Binary(b) => {
                     for e in [&b.lhs_expr, &b.rhs_expr] {
-                        self.expression(e);
+                        self.visit_expression(e);
                     }
                 }
             },
             Expression::ForExpr(f) => {
-                self.expression(&f.collection_expr);
+                self.visit_expression(&f.collection_expr);
                 let declared = self.scope.len();
                 let names = [Some(&f.value_var), f.key_var.as_ref()];
                 self.scope
                     .extend(names.into_iter().flatten().map(|n| n.as_str().to_owned()));
-                self.expression(&f.value_expr);
+                self.visit_expression(&f.value_expr);
                 for e in [&f.key_expr, &f.cond_expr].into_iter().flatten() {
-                    self.expression(e);
+                    self.visit_expression(e);
                 }
                 self.scope.truncate(declared);
             }
@@ -280,11 +280,11 @@ impl ReferenceCollector {
         }
     }
 
-    fn template(&mut self, t: &Template) {
+    fn visit_template(&mut self, t: &Template) {
         for element in t.elements() {
             match element {
                 Element::Literal(_) => {}
-                Element::Interpolation(i) => self.expression(&i.expr),
+                Element::Interpolation(i) => self.visit_expression(&i.expr),
                 Element::Directive(_) => {
                     panic!("template directives are not supported; use an expression")
                 }

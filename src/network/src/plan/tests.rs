@@ -3,7 +3,7 @@
 use super::*;
 
 /// Nodes `n1`, `n2`, … with ranges 10.244.1.0/24, …; the odd-numbered nodes share a link with `n1`.
-pub(crate) fn cluster(count: u8) -> Vec<NetworkNode> {
+pub(crate) fn cluster_nodes(count: u8) -> Vec<NetworkNode> {
     let address = |n: u8| {
         IpAddr::from(if n % 2 == 1 {
             [192, 0, 2, n]
@@ -13,7 +13,7 @@ pub(crate) fn cluster(count: u8) -> Vec<NetworkNode> {
     };
     let node = |n: u8| NetworkNode {
         name: format!("n{n}"),
-        created: format!("2026-01-01T00:00:{n:02}Z"),
+        creation_timestamp: format!("2026-01-01T00:00:{n:02}Z"),
         pod_cidr: IpNet::new_assert([10, 244, n, 0].into(), 24),
         address: Some(address(n)),
         tunnel_address: Some(address(n)),
@@ -24,11 +24,11 @@ pub(crate) fn cluster(count: u8) -> Vec<NetworkNode> {
     (1..=count).map(node).collect()
 }
 
-fn plan_in(mode: NetworkMode, nodes: &[NetworkNode]) -> Result<NetworkPlan, ExclusionReason> {
-    plan_with(mode, nodes, &[])
+fn plan_in_mode(mode: NetworkMode, nodes: &[NetworkNode]) -> Result<NetworkPlan, ExclusionReason> {
+    plan_with_masters(mode, nodes, &[])
 }
 
-fn plan_with(
+fn plan_with_masters(
     mode: NetworkMode,
     nodes: &[NetworkNode],
     masters: &[IpAddr],
@@ -52,8 +52,8 @@ fn plan_with(
 }
 
 /// The routing state of the first node.
-pub(crate) fn routing(nodes: &[NetworkNode]) -> RoutingState {
-    let planned = plan_in(NetworkMode::VxlanCrossSubnet, nodes);
+pub(crate) fn first_node_routing(nodes: &[NetworkNode]) -> RoutingState {
+    let planned = plan_in_mode(NetworkMode::VxlanCrossSubnet, nodes);
     planned.expect("there is no conflict").routing
 }
 
@@ -62,7 +62,7 @@ fn main_routes(plan: &NetworkPlan) -> Vec<String> {
         .routing
         .routes
         .values()
-        .filter(|r| r.table != NODES_TABLE);
+        .filter(|r| r.table != NODES_ROUTE_TABLE);
     main.map(|r| {
         let gateway = r.gateway.map(|g| format!(" via {g}")).unwrap_or_default();
         format!("{}{gateway} {}", r.destination, r.link)
@@ -74,7 +74,8 @@ fn main_routes(plan: &NetworkPlan) -> Vec<String> {
 
 #[test]
 fn nodes_on_the_same_link_are_next_hops_and_others_use_vxlan() {
-    let plan = plan_in(NetworkMode::VxlanCrossSubnet, &cluster(3)).expect("there is no conflict");
+    let plan = plan_in_mode(NetworkMode::VxlanCrossSubnet, &cluster_nodes(3))
+        .expect("there is no conflict");
     let want = [
         "10.244.0.0/16",
         "10.244.2.0/24 via 10.244.2.0 kontiki-vxlan",
@@ -83,44 +84,47 @@ fn nodes_on_the_same_link_are_next_hops_and_others_use_vxlan() {
     assert_eq!(main_routes(&plan), want);
     let other: IpAddr = [198, 51, 100, 2].into();
     let gateway: IpAddr = [10, 244, 2, 0].into();
-    assert_eq!(plan.routing.neighbours, [(gateway, mac(other))].into());
-    assert_eq!(plan.routing.fdb, [(mac(other), other)].into());
+    assert_eq!(
+        plan.routing.neighbours,
+        [(gateway, vxlan_mac(other))].into()
+    );
+    assert_eq!(plan.routing.fdb, [(vxlan_mac(other), other)].into());
     assert_eq!(plan.direct_nodes, [[192, 0, 2, 3].into()].into());
-    let to_node = &plan.routing.routes[&(NODES_TABLE, other.into())];
+    let to_node = &plan.routing.routes[&(NODES_ROUTE_TABLE, other.into())];
     assert_eq!((to_node.gateway, to_node.onlink), (Some(gateway), true));
-    assert_eq!(plan.routing.rules[0].source, cluster(1)[0].pod_cidr);
-    assert!(plan.excluded.is_empty());
+    assert_eq!(plan.routing.rules[0].source, cluster_nodes(1)[0].pod_cidr);
+    assert!(plan.excluded_nodes.is_empty());
 }
 
 #[test]
 fn vxlan_and_host_gw_use_one_transport_for_all_nodes() {
-    let plan = plan_in(NetworkMode::Vxlan, &cluster(3)).expect("there is no conflict");
+    let plan = plan_in_mode(NetworkMode::Vxlan, &cluster_nodes(3)).expect("there is no conflict");
     assert!(main_routes(&plan).iter().all(|r| !r.contains("eth0")));
-    let plan = plan_in(NetworkMode::HostGw, &cluster(3)).expect("there is no conflict");
+    let plan = plan_in_mode(NetworkMode::HostGw, &cluster_nodes(3)).expect("there is no conflict");
     assert_eq!(plan.vxlan, None);
     assert!(plan.routing.rules.is_empty() && plan.routing.neighbours.is_empty());
     assert_eq!(
         main_routes(&plan),
         ["10.244.0.0/16", "10.244.3.0/24 via 192.0.2.3 eth0"]
     );
-    let why = plan.excluded["n2"].to_string();
+    let why = plan.excluded_nodes["n2"].to_string();
     assert!(why.contains("--pod-network-mode vxlan"), "{why}");
 }
 
 #[test]
 fn packets_to_masters_do_not_use_the_pod_network() {
-    let nodes = cluster(3);
+    let nodes = cluster_nodes(3);
     let all: Vec<IpAddr> = nodes.iter().filter_map(|m| m.address).collect();
     let mode = NetworkMode::VxlanCrossSubnet;
-    let plan = plan_with(mode, &nodes, &all).expect("there is no conflict");
+    let plan = plan_with_masters(mode, &nodes, &all).expect("there is no conflict");
     assert!(plan.direct_nodes.is_empty());
     assert!(
         plan.routing
             .routes
             .keys()
-            .all(|(table, _)| *table != NODES_TABLE)
+            .all(|(table, _)| *table != NODES_ROUTE_TABLE)
     );
-    let others = plan_in(mode, &nodes).expect("there is no conflict");
+    let others = plan_in_mode(mode, &nodes).expect("there is no conflict");
     assert_eq!(
         main_routes(&plan),
         main_routes(&others),
@@ -130,9 +134,9 @@ fn packets_to_masters_do_not_use_the_pod_network() {
 
 #[test]
 fn routes_have_the_smaller_mtu_of_both_nodes() {
-    let mut nodes = cluster(3);
+    let mut nodes = cluster_nodes(3);
     (nodes[1].mtu_bytes, nodes[2].mtu_bytes) = (Some(1350), Some(9000));
-    let state = routing(&nodes);
+    let state = first_node_routing(&nodes);
     let mtu =
         |n: usize| state.routes[&(kontiki_host::links::TABLE_MAIN, nodes[n].pod_cidr)].mtu_bytes;
     assert_eq!((mtu(1), mtu(2)), (Some(1350), None));
@@ -140,49 +144,56 @@ fn routes_have_the_smaller_mtu_of_both_nodes() {
 
 #[test]
 fn the_oldest_node_keeps_an_overlapping_range() {
-    let mut nodes = cluster(4);
+    let mut nodes = cluster_nodes(4);
     nodes[2].pod_cidr = "10.244.2.0/25".parse().expect("valid");
     nodes[3].pod_cidr = "10.9.0.0/24".parse().expect("valid");
-    let p = plan_in(NetworkMode::Vxlan, &nodes).expect("the first node has no conflict");
-    assert_eq!(p.excluded.keys().collect::<Vec<_>>(), ["n3", "n4"]);
+    let p = plan_in_mode(NetworkMode::Vxlan, &nodes).expect("the first node has no conflict");
+    assert_eq!(p.excluded_nodes.keys().collect::<Vec<_>>(), ["n3", "n4"]);
     assert!(
-        p.excluded["n3"]
+        p.excluded_nodes["n3"]
             .to_string()
             .contains("overlaps that of node n2")
     );
-    assert!(p.excluded["n4"].to_string().contains("--cluster-cidr"));
+    assert!(
+        p.excluded_nodes["n4"]
+            .to_string()
+            .contains("--cluster-cidr")
+    );
     assert_eq!(main_routes(&p).len(), 2, "its own range and that of n2");
 
     // A wider range of a newer node does not exclude the ranges inside of it.
     nodes[3].pod_cidr = "10.244.0.0/20".parse().expect("valid");
-    let p = plan_in(NetworkMode::Vxlan, &nodes).expect("the first node is older");
-    assert!(matches!(&p.excluded["n4"], ExclusionReason::Overlap { .. }));
+    let p = plan_in_mode(NetworkMode::Vxlan, &nodes).expect("the first node is older");
+    assert!(matches!(
+        &p.excluded_nodes["n4"],
+        ExclusionReason::OverlappingRange { .. }
+    ));
 
-    nodes[0].created = "2027-01-01T00:00:00Z".into();
+    nodes[0].creation_timestamp = "2027-01-01T00:00:00Z".into();
     nodes[0].pod_cidr = nodes[1].pod_cidr;
-    let plan = plan_in(NetworkMode::Vxlan, &nodes).expect_err("it is the newer one now");
-    assert!(matches!(plan, ExclusionReason::Overlap { other, .. } if other == "n2"));
+    let plan = plan_in_mode(NetworkMode::Vxlan, &nodes).expect_err("it is the newer one now");
+    assert!(matches!(plan, ExclusionReason::OverlappingRange { other, .. } if other == "n2"));
 }
 
 #[test]
 fn a_replaced_machine_is_reached_and_a_duplicate_address_is_not() {
-    let mut nodes = cluster(3);
+    let mut nodes = cluster_nodes(3);
     nodes[1].address = nodes[0].address;
-    let plan = plan_in(NetworkMode::Vxlan, &nodes).expect("there is no conflict");
+    let plan = plan_in_mode(NetworkMode::Vxlan, &nodes).expect("there is no conflict");
     assert!(matches!(
-        plan.excluded["n2"],
-        ExclusionReason::OwnAddress(_)
+        plan.excluded_nodes["n2"],
+        ExclusionReason::SameAddressAsLocalNode(_)
     ));
 
-    let before = routing(&cluster(2));
-    let mut nodes = cluster(2);
+    let before = first_node_routing(&cluster_nodes(2));
+    let mut nodes = cluster_nodes(2);
     nodes[1].address = Some([198, 51, 100, 99].into());
     nodes[1].tunnel_address = nodes[1].address;
-    let after = routing(&nodes);
+    let after = first_node_routing(&nodes);
     assert_ne!(before.fdb, after.fdb);
     nodes[1].address = None;
-    let plan = plan_in(NetworkMode::Vxlan, &nodes).expect("there is no conflict");
-    assert_eq!(plan.excluded["n2"], ExclusionReason::NoAddress);
+    let plan = plan_in_mode(NetworkMode::Vxlan, &nodes).expect("there is no conflict");
+    assert_eq!(plan.excluded_nodes["n2"], ExclusionReason::NoAddress);
 }
 
 #[test]
@@ -190,17 +201,20 @@ fn ipv6_addresses_of_nodes_have_different_mac_addresses() {
     let addresses = (0..40).flat_map(|net| {
         (0..250).map(move |host| IpAddr::from([0x2001, 0xdb8, 0, net, 0, 0, 0, host]))
     });
-    assert_eq!(addresses.map(mac).collect::<BTreeSet<_>>().len(), 10_000);
+    assert_eq!(
+        addresses.map(vxlan_mac).collect::<BTreeSet<_>>().len(),
+        10_000
+    );
     // Nodes that run different versions must compute the same MAC address.
     assert_eq!(
-        mac("2001:db8::1".parse().expect("valid")).to_string(),
+        vxlan_mac("2001:db8::1".parse().expect("valid")).to_string(),
         "0e:b7:a3:47:6d:75"
     );
 }
 
-/// Nodes as in [`cluster`] that have published WireGuard keys.
+/// Nodes as in [`cluster_nodes`] that have published WireGuard keys.
 fn wireguard_cluster(count: u8) -> Vec<NetworkNode> {
-    let mut nodes = cluster(count);
+    let mut nodes = cluster_nodes(count);
     for (node, number) in nodes.iter_mut().zip(1..) {
         node.mode = Some(NetworkMode::WireGuard);
         node.wireguard_key = Some(WireGuardPublicKey([number; 32]));
@@ -210,7 +224,7 @@ fn wireguard_cluster(count: u8) -> Vec<NetworkNode> {
 
 /// The routing state of the first of `count` nodes with WireGuard.
 pub(crate) fn wireguard_routing(count: u8) -> RoutingState {
-    let planned = plan_in(NetworkMode::WireGuard, &wireguard_cluster(count));
+    let planned = plan_in_mode(NetworkMode::WireGuard, &wireguard_cluster(count));
     planned.expect("there is no conflict").routing
 }
 
@@ -234,7 +248,7 @@ fn routes_to_nodes(plan: &NetworkPlan) -> Vec<String> {
         .routing
         .routes
         .values()
-        .filter(|r| r.table == NODES_TABLE);
+        .filter(|r| r.table == NODES_ROUTE_TABLE);
     routes
         .map(|r| format!("{} {:?}", r.destination, r.kind))
         .collect()
@@ -243,7 +257,7 @@ fn routes_to_nodes(plan: &NetworkPlan) -> Vec<String> {
 #[test]
 fn wireguard_peers_are_allowed_their_pods_and_their_own_address() {
     let master = IpAddr::from([192, 0, 2, 3]);
-    let plan = plan_with(NetworkMode::WireGuard, &wireguard_cluster(3), &[master])
+    let plan = plan_with_masters(NetworkMode::WireGuard, &wireguard_cluster(3), &[master])
         .expect("there is no conflict");
     let expected = [
         "2 198.51.100.2:8473 {10.244.2.0/24, 198.51.100.2/32}",
@@ -267,12 +281,12 @@ fn nodes_without_wireguard_are_unreachable_from_pods() {
     let mut nodes = wireguard_cluster(3);
     (nodes[1].mode, nodes[1].wireguard_key) = (Some(NetworkMode::Vxlan), None);
     (nodes[2].mode, nodes[2].wireguard_key) = (None, None);
-    let plan = plan_in(NetworkMode::WireGuard, &nodes).expect("there is no conflict");
+    let plan = plan_in_mode(NetworkMode::WireGuard, &nodes).expect("there is no conflict");
     assert!(matches!(
-        plan.excluded["n2"],
+        plan.excluded_nodes["n2"],
         ExclusionReason::NoTransport { .. }
     ));
-    assert_eq!(plan.excluded["n3"], ExclusionReason::NoKey);
+    assert_eq!(plan.excluded_nodes["n3"], ExclusionReason::NoWireGuardKey);
     assert_eq!(main_routes(&plan), ["10.244.0.0/16"]);
     assert_eq!(
         routes_to_nodes(&plan),
@@ -287,9 +301,9 @@ fn keys_and_addresses_belong_to_one_peer() {
     nodes[2].wireguard_key = nodes[1].wireguard_key;
     (nodes[4].address, nodes[4].tunnel_address) = (nodes[3].address, nodes[3].tunnel_address);
     nodes[5].address = Some([10, 244, 2, 7].into());
-    let plan = plan_in(NetworkMode::WireGuard, &nodes).expect("there is no conflict");
+    let plan = plan_in_mode(NetworkMode::WireGuard, &nodes).expect("there is no conflict");
     assert_eq!(
-        plan.excluded["n3"],
+        plan.excluded_nodes["n3"],
         ExclusionReason::DuplicateKey { other: "n2".into() }
     );
     let expected = [

@@ -6,16 +6,18 @@ use kontiki_api::catalogue::known;
 use kontiki_base::{DualStack, IpFamily, Tasks, ip};
 use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
-use kontiki_network::{NetworkConfig, NetworkFamily, NetworkMode, cleanup};
+use kontiki_network::{FamilyAddresses, NetworkConfig, NetworkMode, cleanup};
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
-use crate::support::{config, plugins, run_agent, source_address_from};
+use crate::support::{
+    node_config, run_cni_plugins, run_pod_network_until, source_address_seen_by_server,
+};
 
-fn addresses(family: IpFamily, node: u8) -> NetworkFamily {
+fn addresses(family: IpFamily, node: u8) -> FamilyAddresses {
     match family {
-        IpFamily::V4 => NetworkFamily::ipv4([192, 0, 2, node].into()),
-        IpFamily::V6 => NetworkFamily {
+        IpFamily::V4 => FamilyAddresses::ipv4([192, 0, 2, node].into()),
+        IpFamily::V6 => FamilyAddresses {
             node_ip: format!("2001:db8::{node}").parse().expect("valid"),
             cluster_cidr: "fd00:10:244::/56".parse().expect("valid"),
             service_cidr: "fd00:10:96::/112".parse().expect("valid"),
@@ -32,7 +34,7 @@ fn pod_range(family: IpFamily, node: u8) -> ipnet::IpNet {
 }
 
 /// Runs the pod network of both nodes with each configuration in turn. After the last, creates pods and checks that they reach each other and the nodes.
-pub(crate) fn check(configurations: &[(&str, NetworkMode)]) {
+pub(crate) fn check_connectivity_after(configurations: &[(&str, NetworkMode)]) {
     let (dir, api) = (
         tempfile::tempdir().expect("a directory"),
         FakeApi::default(),
@@ -51,41 +53,44 @@ pub(crate) fn check(configurations: &[(&str, NetworkMode)]) {
         let families: DualStack<IpFamily> = families.parse().expect("valid");
         configs.clear();
         for n in [1, 2] {
-            let (name, own) = (format!("n{n}"), families.map(|f| addresses(f, n)));
+            let (name, node_families) = (format!("n{n}"), families.map(|f| addresses(f, n)));
             let ranges: Vec<_> = families.into_iter().map(|f| pod_range(f, n)).collect();
-            let internal = own
+            let internal = node_families
                 .into_iter()
                 .map(|f| json!({"type": "InternalIP", "address": f.node_ip}));
             api.put(known::nodes(), json!({"metadata": {"name": name}, "spec": {"podCIDR": ranges[0], "podCIDRs": ranges},
                 "status": {"addresses": internal.collect::<Vec<_>>()}}));
-            let defaults = config(&name, [192, 0, 2, n].into(), &dir.path().join(&name));
+            let defaults = node_config(&name, [192, 0, 2, n].into(), &dir.path().join(&name));
             configs.push(NetworkConfig {
-                families: own,
+                families: node_families,
                 mode: *mode,
                 ..defaults
             });
         }
         // The first node again, after the second one has published its mode.
         for i in [0, 1, 0] {
-            run_agent(&nodes[i], &configs[i], &api, || true);
+            run_pod_network_until(&nodes[i], &configs[i], &api, || true);
         }
     }
     for i in [0, 1] {
         pods[i].enable_ipv6();
-        plugins(&configs[i], &nodes[i], &pods[i], "ADD", &Value::Null);
+        run_cni_plugins(&configs[i], &nodes[i], &pods[i], "ADD", &Value::Null);
     }
     for family in configs[0].families.families() {
-        let pod = |node| ip::nth(pod_range(family, node), 2);
+        let pod = |node| ip::nth_address(pod_range(family, node), 2);
         let port = |ip: IpAddr| std::net::SocketAddr::new(ip, 7000).to_string();
         assert_eq!(
-            source_address_from(&pods[0], &port(pod(2)), &pods[1]),
+            source_address_seen_by_server(&pods[0], &port(pod(2)), &pods[1]),
             pod(1).to_string()
         );
         assert_eq!(
-            source_address_from(&pods[0], &port(addresses(family, 2).node_ip), &nodes[1]),
+            source_address_seen_by_server(&pods[0], &port(addresses(family, 2).node_ip), &nodes[1]),
             pod(1).to_string()
         );
-        assert_ne!(source_address_from(&nodes[1], &port(pod(1)), &pods[0]), "");
+        assert_ne!(
+            source_address_seen_by_server(&nodes[1], &port(pod(1)), &pods[0]),
+            ""
+        );
     }
     assert!(
         nodes[0]
@@ -98,32 +103,32 @@ pub(crate) fn check(configurations: &[(&str, NetworkMode)]) {
         cleanup(&configs[0], &host).await.expect("works");
         tasks.stop().await;
     });
-    let left = nodes[0].ip("-6 route show table all")
+    let leftovers = nodes[0].ip("-6 route show table all")
         + &nodes[0].ip("-6 rule")
         + &nodes[0].nft("list tables");
     assert!(
-        !left.contains("fd00") && !left.contains("kontiki"),
-        "{left}"
+        !leftovers.contains("fd00") && !leftovers.contains("kontiki"),
+        "{leftovers}"
     );
 }
 
 #[test]
 fn an_ipv4_network_gets_ipv6_through_the_same_tunnels() {
-    check(&[
+    check_connectivity_after(&[
         ("IPv4", NetworkMode::Vxlan),
         ("IPv4,IPv6", NetworkMode::Vxlan),
     ]);
 }
 
 #[test]
-fn ipv6_alone_changes_from_plain_routes_to_tunnels() {
-    check(&[
+fn an_ipv6_only_network_changes_from_direct_routes_to_tunnels() {
+    check_connectivity_after(&[
         ("IPv6", NetworkMode::VxlanCrossSubnet),
         ("IPv6", NetworkMode::Vxlan),
     ]);
 }
 
 #[test]
-fn each_family_has_its_own_plain_routes() {
-    check(&[("IPv6,IPv4", NetworkMode::HostGw)]);
+fn each_family_has_its_own_direct_routes() {
+    check_connectivity_after(&[("IPv6,IPv4", NetworkMode::HostGw)]);
 }

@@ -19,7 +19,10 @@ use kontiki_network::{NetworkConfig, NetworkMode, VXLAN_LINK, WIREGUARD_LINK, cl
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::Value;
 
-use crate::support::{TIMEOUT, config, node, plugins, run_agent, source_address_from};
+use crate::support::{
+    TIMEOUT, node_config, node_object, run_cni_plugins, run_pod_network_until,
+    source_address_seen_by_server,
+};
 
 /// The size of IPv4 and UDP headers.
 const UDP_HEADERS_BYTES: usize = 28;
@@ -58,7 +61,7 @@ impl TestCluster {
     fn new(mode: NetworkMode, count: usize) -> TestCluster {
         let dir = tempfile::tempdir().expect("a directory");
         let (api, router) = (FakeApi::default(), NetworkNamespace::new("router"));
-        router.inside(|| {
+        router.run_inside(|| {
             // The router's rules must not apply to packets that it only bridges.
             for (name, value) in [
                 ("ipv4/ip_forward", "1"),
@@ -92,10 +95,10 @@ impl TestCluster {
             ns.ip(&format!("addr add {address}/24 dev eth0"));
             ns.ip("link set eth0 up");
             ns.ip(&format!("route add {other} via {gateway}"));
-            api.put(known::nodes(), node(&name, address, range));
+            api.put(known::nodes(), node_object(&name, address, range));
             let config = NetworkConfig {
                 mode,
-                ..config(&name, address, &dir.path().join(&name))
+                ..node_config(&name, address, &dir.path().join(&name))
             };
             let pod = NetworkNamespace::new("pod");
             nodes.push(TestNode {
@@ -114,20 +117,26 @@ impl TestCluster {
         if mode == NetworkMode::WireGuard {
             // Routes to a node exist only after it has published its key.
             for node in &cluster.nodes[1..] {
-                run_agent(&node.ns, &node.config, &cluster.api, || true);
+                run_pod_network_until(&node.ns, &node.config, &cluster.api, || true);
             }
         }
-        for m in &cluster.nodes {
-            cluster.run_agent(m);
-            plugins(&m.config, &m.ns, &m.pod, "ADD", &Value::Null);
+        for test_node in &cluster.nodes {
+            cluster.run_pod_network(test_node);
+            run_cni_plugins(
+                &test_node.config,
+                &test_node.ns,
+                &test_node.pod,
+                "ADD",
+                &Value::Null,
+            );
         }
         cluster
     }
 
     /// Runs the pod network of a node until it has routes to all others.
-    fn run_agent(&self, test_node: &TestNode) {
+    fn run_pod_network(&self, test_node: &TestNode) {
         let others = self.nodes.len() - 1;
-        run_agent(&test_node.ns, &test_node.config, &self.api, || {
+        run_pod_network_until(&test_node.ns, &test_node.config, &self.api, || {
             let routes = test_node.ns.ip("route show proto 107");
             let to_nodes = routes.lines().filter(|l| {
                 l.starts_with("10.244.") && (l.contains(" via ") || l.contains(WIREGUARD_LINK))
@@ -145,10 +154,10 @@ impl TestCluster {
 
 /// Sends a packet of this size from pod to pod.
 fn send_packet(from: &NetworkNamespace, to: &NetworkNamespace, to_ip: Ipv4Addr, bytes: usize) {
-    let receiver = to.inside(|| UdpSocket::bind("0.0.0.0:7001").expect("a free port"));
+    let receiver = to.run_inside(|| UdpSocket::bind("0.0.0.0:7001").expect("a free port"));
     receiver.set_read_timeout(Some(TIMEOUT)).expect("a setting");
     let content = vec![7; bytes - UDP_HEADERS_BYTES];
-    from.inside(|| {
+    from.run_inside(|| {
         let socket = UdpSocket::bind("0.0.0.0:0").expect("a free port");
         socket.send_to(&content, (to_ip, 7001)).expect("sent");
     });
@@ -158,8 +167,8 @@ fn send_packet(from: &NetworkNamespace, to: &NetworkNamespace, to_ip: Ipv4Addr, 
 }
 
 /// The number of packets that this namespace has fragmented.
-fn fragments(ns: &NetworkNamespace) -> u64 {
-    let snmp = ns.inside(|| std::fs::read_to_string("/proc/thread-self/net/snmp"));
+fn fragment_count(ns: &NetworkNamespace) -> u64 {
+    let snmp = ns.run_inside(|| std::fs::read_to_string("/proc/thread-self/net/snmp"));
     let snmp = snmp.expect("the kernel counts");
     let mut ip = snmp.lines().filter(|l| l.starts_with("Ip: "));
     let (names, values) = (ip.next().expect("names"), ip.next().expect("values"));
@@ -169,7 +178,7 @@ fn fragments(ns: &NetworkNamespace) -> u64 {
 }
 
 fn mtu_of(pod: &NetworkNamespace) -> usize {
-    let mtu = pod.inside(|| {
+    let mtu = pod.run_inside(|| {
         // /sys shows the links of the namespace that mounted it.
         let links = pod.ip("-o link show eth0");
         let words: Vec<&str> = links.split(' ').collect();
@@ -186,14 +195,14 @@ fn check_connectivity(cluster: &TestCluster, mtu_bytes: usize) {
         for (j, to) in cluster.nodes.iter().enumerate().filter(|(j, _)| *j != i) {
             let (local, pod) = (TestCluster::pod_ip(i).to_string(), TestCluster::pod_ip(j));
             assert_eq!(
-                source_address_from(&from.pod, &format!("{pod}:7000"), &to.pod),
+                source_address_seen_by_server(&from.pod, &format!("{pod}:7000"), &to.pod),
                 local
             );
             assert_eq!(
-                source_address_from(&from.pod, &format!("{}:7000", to.address), &to.ns),
+                source_address_seen_by_server(&from.pod, &format!("{}:7000", to.address), &to.ns),
                 local
             );
-            let node = source_address_from(&from.ns, &format!("{pod}:7000"), &to.pod);
+            let node = source_address_seen_by_server(&from.ns, &format!("{pod}:7000"), &to.pod);
             assert!(
                 [from.address, from.tunnel_address()]
                     .map(|a| a.to_string())
@@ -202,12 +211,12 @@ fn check_connectivity(cluster: &TestCluster, mtu_bytes: usize) {
             send_packet(&from.pod, &to.pod, pod, mtu_bytes);
         }
     }
-    let cut: u64 = cluster
+    let fragmented: u64 = cluster
         .nodes
         .iter()
-        .map(|m| fragments(&m.ns) + fragments(&m.pod))
+        .map(|m| fragment_count(&m.ns) + fragment_count(&m.pod))
         .sum();
-    assert_eq!(cut, 0, "packets were fragmented");
+    assert_eq!(fragmented, 0, "packets were fragmented");
     assert_eq!(cluster.router.packet_count("ip seen pods"), 0);
 }
 
@@ -254,20 +263,20 @@ fn host_gw_mode_does_not_reduce_the_mtu() {
 
 /// Sends at least [`TRANSFER_BYTES`] over one connection, and continues while `is_running` is set. The returned function waits for the transfer to
 /// finish.
-fn transfer(
+fn start_transfer(
     from: &NetworkNamespace,
     to: &NetworkNamespace,
     to_ip: Ipv4Addr,
     is_running: Arc<AtomicBool>,
 ) -> impl FnOnce() {
-    let listener = to.inside(|| TcpListener::bind("0.0.0.0:7002").expect("a free port"));
-    let receiving = to.thread(move || {
+    let listener = to.run_inside(|| TcpListener::bind("0.0.0.0:7002").expect("a free port"));
+    let receiving = to.spawn_thread(move || {
         let (mut stream, _) = listener.accept().expect("accepts");
         let mut all = Vec::new();
         stream.read_to_end(&mut all).expect("the connection holds");
         assert!(all.len() >= TRANSFER_BYTES);
     });
-    let sending = from.thread(move || {
+    let sending = from.spawn_thread(move || {
         let mut stream = TcpStream::connect((to_ip, 7002)).expect("connects");
         stream.set_write_timeout(Some(TIMEOUT)).expect("a setting");
         let (mut sent, piece) = (0, [1; 4096]);
@@ -297,7 +306,7 @@ fn a_restart_changes_nothing_and_cleanup_removes_everything() {
     };
     let before = state();
     let is_running = Arc::new(AtomicBool::new(true));
-    let finish_transfer = transfer(
+    let finish_transfer = start_transfer(
         &first.pod,
         &third.pod,
         TestCluster::pod_ip(2),
@@ -318,45 +327,51 @@ fn a_restart_changes_nothing_and_cleanup_removes_everything() {
         .spawn();
     let mut changes = changes.expect("ip is there");
     for _ in 0..2 {
-        cluster.run_agent(first);
+        cluster.run_pod_network(first);
     }
     changes.kill().expect("it runs");
     let out = changes.wait_with_output().expect("it ends");
     let output = String::from_utf8_lossy(&out.stdout);
-    let own_routes = output
+    let pod_network_changes = output
         .lines()
         .filter(|l| l.contains("kontiki") || l.contains("10.244"));
-    let own_routes: Vec<&str> = own_routes
+    let pod_network_changes: Vec<&str> = pod_network_changes
         .filter(|l| !l.contains("REACHABLE") && !l.contains("STALE"))
         .collect();
-    assert_eq!(own_routes, [""; 0]);
+    assert_eq!(pod_network_changes, [""; 0]);
     is_running.store(false, Ordering::Relaxed);
     finish_transfer();
     assert_eq!(state(), before);
 
-    for m in &cluster.nodes {
-        plugins(&m.config, &m.ns, &m.pod, "DEL", &Value::Null);
-        m.ns.block_on(|| async {
+    for test_node in &cluster.nodes {
+        run_cni_plugins(
+            &test_node.config,
+            &test_node.ns,
+            &test_node.pod,
+            "DEL",
+            &Value::Null,
+        );
+        test_node.ns.block_on(|| async {
             let tasks = Tasks::default();
             let host = HostNetwork::system(&tasks).expect("a netlink socket");
-            cleanup(&m.config, &host).await.expect("works");
+            cleanup(&test_node.config, &host).await.expect("works");
             tasks.stop().await;
         });
-        let links = m.ns.ip("-br link");
+        let links = test_node.ns.ip("-br link");
         assert!(
             links
                 .lines()
                 .all(|l| l.starts_with("lo ") || l.starts_with("eth0@")),
             "{links}"
         );
-        for left in [
-            m.ns.ip("route show table all"),
-            m.ns.ip("rule"),
-            m.ns.nft("list ruleset"),
+        for leftovers in [
+            test_node.ns.ip("route show table all"),
+            test_node.ns.ip("rule"),
+            test_node.ns.nft("list ruleset"),
         ] {
             assert!(
-                !left.contains("10.244") && !left.contains("kontiki"),
-                "{left}"
+                !leftovers.contains("10.244") && !leftovers.contains("kontiki"),
+                "{leftovers}"
             );
         }
     }
@@ -374,32 +389,32 @@ fn routes_follow_address_changes_and_removed_nodes() {
     third.ns.ip("route add 192.0.2.0/24 via 198.51.100.254");
     cluster
         .api
-        .put(known::nodes(), node("n3", moved, NODES[2].1));
+        .put(known::nodes(), node_object("n3", moved, NODES[2].1));
     let config = NetworkConfig {
-        families: kontiki_network::NetworkFamily::ipv4(moved).into(),
+        families: kontiki_network::FamilyAddresses::ipv4(moved).into(),
         ..third.config.clone()
     };
-    run_agent(&third.ns, &config, &cluster.api, || {
+    run_pod_network_until(&third.ns, &config, &cluster.api, || {
         third
             .ns
             .ip("-d link show kontiki-vxlan")
             .contains("local 198.51.100.33")
             && third.ns.ip("route").contains("10.244.1.0/24")
     });
-    run_agent(&first.ns, &first.config, &cluster.api, || {
+    run_pod_network_until(&first.ns, &first.config, &cluster.api, || {
         first
             .ns
             .ip("neigh show 10.244.3.0 dev kontiki-vxlan")
             .contains("0a:6b:c6:33:64:21")
     });
     assert_eq!(
-        source_address_from(&first.pod, &to_third, &third.pod),
+        source_address_seen_by_server(&first.pod, &to_third, &third.pod),
         TestCluster::pod_ip(0).to_string()
     );
 
     // The third node leaves the cluster: packets to its pods are rejected.
     cluster.api.remove(known::nodes(), "", "n3");
-    run_agent(&first.ns, &first.config, &cluster.api, || {
+    run_pod_network_until(&first.ns, &first.config, &cluster.api, || {
         !first
             .ns
             .ip("route show table all")
@@ -407,7 +422,7 @@ fn routes_follow_address_changes_and_removed_nodes() {
     });
     let refused = first
         .pod
-        .inside(|| TcpStream::connect_timeout(&to_third.parse().expect("valid"), TIMEOUT));
+        .run_inside(|| TcpStream::connect_timeout(&to_third.parse().expect("valid"), TIMEOUT));
     assert_eq!(
         refused.expect_err("it is gone").kind(),
         std::io::ErrorKind::HostUnreachable

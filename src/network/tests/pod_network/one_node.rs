@@ -8,33 +8,36 @@ use kontiki_host::testing::NetworkNamespace;
 use kontiki_host::{FakeHostNetwork, HostNetwork, Links, Sysctls};
 use kontiki_network::cni::FILE_NAME;
 use kontiki_network::{
-    NetworkConfig, NetworkError, NetworkFamily, NetworkStatus, PodNetwork, VXLAN_LINK, cleanup,
+    FamilyAddresses, NetworkConfig, NetworkError, NetworkStatus, PodNetwork, VXLAN_LINK, cleanup,
 };
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
-use crate::support::{TIMEOUT, config, node, plugins, ready, run_agent, source_address_from};
+use crate::support::{
+    TIMEOUT, node_config, node_object, run_cni_plugins, run_pod_network_until,
+    source_address_seen_by_server, wait_until_ready,
+};
 
 const ADDRESS: [u8; 4] = [192, 0, 2, 1];
 const UNKNOWN_POD: ([u8; 4], u16) = ([10, 244, 99, 2], 80);
 
 /// A fake host with the node's address on a link.
 async fn fake_host() -> (HostNetwork, FakeHostNetwork) {
-    let (host, parts) = HostNetwork::fake();
+    let (host, fakes) = HostNetwork::fake();
     let address = "192.0.2.1/24".parse().expect("valid");
     host.links.ensure_bridge("eth0").await.expect("works");
     let added = host.links.ensure_address("eth0", address).await;
     added.expect("works");
-    (host, parts)
+    (host, fakes)
 }
 
 #[tokio::test]
 async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
     let dir = tempfile::tempdir().expect("a directory");
-    let config = config("n1", ADDRESS.into(), dir.path());
-    let (host, parts) = fake_host().await;
+    let config = node_config("n1", ADDRESS.into(), dir.path());
+    let (host, fakes) = fake_host().await;
     let api = FakeApi::default();
-    api.put(known::nodes(), node("n1", ADDRESS.into(), ""));
+    api.put(known::nodes(), node_object("n1", ADDRESS.into(), ""));
     let tasks = Tasks::default();
     let network = PodNetwork::start(config.clone(), &api.api(), &host, &tasks).await;
     let network = network.expect("the configuration fits the machine");
@@ -42,8 +45,11 @@ async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
         matches!(network.status(), NetworkStatus::NotReady(r) if r.contains("no pod range yet"))
     );
 
-    api.put(known::nodes(), node("n1", ADDRESS.into(), "10.244.7.0/24"));
-    ready(&network).await;
+    api.put(
+        known::nodes(),
+        node_object("n1", ADDRESS.into(), "10.244.7.0/24"),
+    );
+    wait_until_ready(&network).await;
     let file =
         std::fs::read_to_string(config.cni_conf_dir.join(FILE_NAME)).expect("it was written");
     assert!(file.contains("10.244.7.0/24"), "{file}");
@@ -52,9 +58,9 @@ async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
         ("net/bridge/bridge-nf-call-iptables", "1"),
         ("net/ipv4/conf/kontiki0/send_redirects", "0"),
     ] {
-        assert_eq!(parts.sysctls.get(name).expect("there"), value, "{name}");
+        assert_eq!(fakes.sysctls.get(name).expect("there"), value, "{name}");
     }
-    let table = parts
+    let table = fakes
         .nft
         .table("ip", "kontiki-network")
         .expect("it was made");
@@ -66,12 +72,12 @@ async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
     for _ in 0..2 {
         cleanup(&config, &host).await.expect("works, also twice");
     }
-    assert_eq!(parts.nft.table("ip", "kontiki-network"), None);
+    assert_eq!(fakes.nft.table("ip", "kontiki-network"), None);
     for link in ["kontiki0", VXLAN_LINK] {
-        assert_eq!(parts.links.link(link).await.expect("works"), None);
+        assert_eq!(fakes.links.link(link).await.expect("works"), None);
     }
     assert_eq!(
-        parts
+        fakes
             .links
             .routes(kontiki_base::IpFamily::V4)
             .await
@@ -79,7 +85,7 @@ async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
         []
     );
     assert_eq!(
-        parts
+        fakes
             .links
             .rules(kontiki_base::IpFamily::V4)
             .await
@@ -97,27 +103,27 @@ async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
 #[tokio::test]
 async fn cleanup_continues_after_a_family_fails() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut config = config("n1", ADDRESS.into(), dir.path());
-    let ipv6 = NetworkFamily {
+    let mut config = node_config("n1", ADDRESS.into(), dir.path());
+    let ipv6 = FamilyAddresses {
         node_ip: "2001:db8::1".parse().expect("valid"),
         cluster_cidr: "fd00:10:244::/56".parse().expect("valid"),
         service_cidr: "fd00:10:96::/112".parse().expect("valid"),
     };
     config.families = DualStack::new(config.families.primary(), Some(ipv6));
-    let (host, parts) = fake_host().await;
+    let (host, fakes) = fake_host().await;
     let added = host.nft.run("add table ip6 kontiki-network").await;
     added.expect("works");
-    parts.nft.fail_next(1);
+    fakes.nft.fail_next(1);
     let result = cleanup(&config, &host).await;
     assert!(matches!(result, Err(NetworkError::Nft(_))), "{result:?}");
-    assert_eq!(parts.nft.table("ip6", "kontiki-network"), None);
+    assert_eq!(fakes.nft.table("ip6", "kontiki-network"), None);
 }
 
 #[tokio::test]
 async fn invalid_configurations_are_refused_without_changes() {
     let dir = tempfile::tempdir().expect("a directory");
-    let fine = config("n1", ADDRESS.into(), dir.path());
-    let (host, parts) = fake_host().await;
+    let valid = node_config("n1", ADDRESS.into(), dir.path());
+    let (host, fakes) = fake_host().await;
     let foreign = kontiki_host::Route {
         destination: "10.244.3.0/24".parse().expect("valid"),
         link: "eth0".into(),
@@ -130,34 +136,34 @@ async fn invalid_configurations_are_refused_without_changes() {
     };
     let no_plugins = NetworkConfig {
         cni_bin_dir: dir.path().into(),
-        ..fine.clone()
+        ..valid.clone()
     };
     let e = refused(&no_plugins).await.to_string();
     assert!(e.contains("CNI"), "{e}");
     let too_large = NetworkConfig {
         mtu_bytes: Some(1500),
-        ..fine.clone()
+        ..valid.clone()
     };
     let e = refused(&too_large).await.to_string();
     assert!(e.contains("at most 1450"), "{e}");
     let elsewhere = NetworkConfig {
-        families: NetworkFamily::ipv4([203, 0, 113, 1].into()).into(),
-        ..fine.clone()
+        families: FamilyAddresses::ipv4([203, 0, 113, 1].into()).into(),
+        ..valid.clone()
     };
     let e = refused(&elsewhere).await.to_string();
     assert!(e.contains("--node-ip"), "{e}");
     host.links.ensure_route(&foreign).await.expect("works");
-    let e = refused(&fine).await.to_string();
+    let e = refused(&valid).await.to_string();
     assert!(e.contains("10.244.3.0/24 is routed to eth0 already"), "{e}");
     assert_eq!(
-        parts
+        fakes
             .links
             .routes(kontiki_base::IpFamily::V4)
             .await
             .expect("works"),
         [foreign]
     );
-    assert!(parts.nft.transactions().is_empty());
+    assert!(fakes.nft.transactions().is_empty());
 }
 
 /// A node, and an external host without routes to pods.
@@ -180,40 +186,52 @@ fn node_and_external_host() -> (NetworkNamespace, NetworkNamespace) {
 #[test]
 fn only_packets_that_leave_the_cluster_are_masqueraded() {
     let dir = tempfile::tempdir().expect("a directory");
-    let config = config("n1", ADDRESS.into(), dir.path());
+    let config = node_config("n1", ADDRESS.into(), dir.path());
     let (node_ns, external) = node_and_external_host();
     // Packets to unknown pods must not use this route.
     node_ns.ip("route add default via 192.0.2.2");
     let api = FakeApi::default();
-    api.put(known::nodes(), node("n1", ADDRESS.into(), "10.244.7.0/24"));
-    run_agent(&node_ns, &config, &api, || true);
+    api.put(
+        known::nodes(),
+        node_object("n1", ADDRESS.into(), "10.244.7.0/24"),
+    );
+    run_pod_network_until(&node_ns, &config, &api, || true);
     let (a, b) = (NetworkNamespace::new("a"), NetworkNamespace::new("b"));
     let web = json!([{"hostPort": 8080, "containerPort": 7000, "protocol": "tcp"}]);
-    plugins(&config, &node_ns, &a, "ADD", &web);
-    plugins(&config, &node_ns, &b, "ADD", &Value::Null);
-    assert_eq!(source_address_from(&a, "10.244.7.3:7000", &b), "10.244.7.2");
+    run_cni_plugins(&config, &node_ns, &a, "ADD", &web);
+    run_cni_plugins(&config, &node_ns, &b, "ADD", &Value::Null);
     assert_eq!(
-        source_address_from(&a, "192.0.2.2:7000", &external),
+        source_address_seen_by_server(&a, "10.244.7.3:7000", &b),
+        "10.244.7.2"
+    );
+    assert_eq!(
+        source_address_seen_by_server(&a, "192.0.2.2:7000", &external),
         "192.0.2.1"
     );
     assert_eq!(
-        source_address_from(&node_ns, "10.244.7.2:7000", &a),
+        source_address_seen_by_server(&node_ns, "10.244.7.2:7000", &a),
         "10.244.7.1"
     );
     // Host ports: from outside, from another pod, and from the pod itself, which must not see its own address as source.
     assert_eq!(
-        source_address_from(&external, "192.0.2.1:8080", &a),
+        source_address_seen_by_server(&external, "192.0.2.1:8080", &a),
         "192.0.2.2"
     );
-    assert_eq!(source_address_from(&b, "192.0.2.1:8080", &a), "10.244.7.1");
-    assert_eq!(source_address_from(&a, "192.0.2.1:8080", &a), "10.244.7.1");
+    assert_eq!(
+        source_address_seen_by_server(&b, "192.0.2.1:8080", &a),
+        "10.244.7.1"
+    );
+    assert_eq!(
+        source_address_seen_by_server(&a, "192.0.2.1:8080", &a),
+        "10.244.7.1"
+    );
 
-    let refused = b.inside(|| TcpStream::connect_timeout(&UNKNOWN_POD.into(), TIMEOUT));
+    let refused = b.run_inside(|| TcpStream::connect_timeout(&UNKNOWN_POD.into(), TIMEOUT));
     let refused = refused.expect_err("no node has this pod").kind();
     assert_eq!(refused, std::io::ErrorKind::HostUnreachable);
 
-    plugins(&config, &node_ns, &a, "DEL", &web);
-    plugins(&config, &node_ns, &b, "DEL", &Value::Null);
+    run_cni_plugins(&config, &node_ns, &a, "DEL", &web);
+    run_cni_plugins(&config, &node_ns, &b, "DEL", &Value::Null);
 
     node_ns.block_on(|| async {
         let tasks = Tasks::default();

@@ -10,14 +10,14 @@ use kontiki_base::Tasks;
 use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_network::cni::FILE_NAME;
-use kontiki_network::{NetworkConfig, NetworkFamily, NetworkStatus, PodNetwork};
+use kontiki_network::{FamilyAddresses, NetworkConfig, NetworkStatus, PodNetwork};
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A Node object; the pod range can be empty.
-pub(crate) fn node(name: &str, address: Ipv4Addr, range: &str) -> Value {
+pub(crate) fn node_object(name: &str, address: Ipv4Addr, range: &str) -> Value {
     let spec = if range.is_empty() {
         json!({})
     } else {
@@ -30,16 +30,16 @@ pub(crate) fn node(name: &str, address: Ipv4Addr, range: &str) -> Value {
 }
 
 /// The configuration of a node with its files in this directory.
-pub(crate) fn config(name: &str, address: Ipv4Addr, dir: &Path) -> NetworkConfig {
+pub(crate) fn node_config(name: &str, address: Ipv4Addr, dir: &Path) -> NetworkConfig {
     NetworkConfig {
         cni_conf_dir: dir.join("net.d"),
         ipam_dir: dir.join("ipam"),
         wireguard_key_file: dir.join("wireguard.key"),
-        ..NetworkConfig::new(name, NetworkFamily::ipv4(address).into())
+        ..NetworkConfig::new(name, FamilyAddresses::ipv4(address).into())
     }
 }
 
-pub(crate) async fn ready(network: &PodNetwork) {
+pub(crate) async fn wait_until_ready(network: &PodNetwork) {
     let mut status = network.watch();
     let ready = status.wait_for(|s| matches!(s, NetworkStatus::Ready(_)));
     let in_time = tokio::time::timeout(TIMEOUT, ready).await.is_ok();
@@ -47,7 +47,7 @@ pub(crate) async fn ready(network: &PodNetwork) {
 }
 
 /// Runs the pod network of a node until it is ready and the condition holds. Its kernel state stays.
-pub(crate) fn run_agent(
+pub(crate) fn run_pod_network_until(
     ns: &NetworkNamespace,
     config: &NetworkConfig,
     api: &FakeApi,
@@ -57,7 +57,7 @@ pub(crate) fn run_agent(
         let tasks = Tasks::default();
         let host = HostNetwork::system(&tasks).expect("a netlink socket");
         let network = PodNetwork::start(config.clone(), &api.api(), &host, &tasks).await;
-        ready(&network.expect("the configuration fits the machine")).await;
+        wait_until_ready(&network.expect("the configuration fits the machine")).await;
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         while !until() {
             assert!(tokio::time::Instant::now() < deadline, "{}", ns.ip("route"));
@@ -68,7 +68,7 @@ pub(crate) fn run_agent(
 }
 
 /// Runs the configured CNI plugins for a pod, as the container runtime does. `ports` are its port mappings.
-pub(crate) fn plugins(
+pub(crate) fn run_cni_plugins(
     config: &NetworkConfig,
     node: &NetworkNamespace,
     pod: &NetworkNamespace,
@@ -127,7 +127,7 @@ pub(crate) fn plugins(
 }
 
 /// The address that a server on port 7000 sees when this namespace connects to `to`.
-pub(crate) fn source_address_from(
+pub(crate) fn source_address_seen_by_server(
     from: &NetworkNamespace,
     to: &str,
     server: &NetworkNamespace,
@@ -137,14 +137,14 @@ pub(crate) fn source_address_from(
     } else {
         "0.0.0.0:7000"
     };
-    let listener = server.inside(|| TcpListener::bind(any).expect("a free port"));
-    let answering = server.thread(move || {
+    let listener = server.run_inside(|| TcpListener::bind(any).expect("a free port"));
+    let answering = server.spawn_thread(move || {
         let (mut stream, peer) = listener.accept().expect("accepts");
         stream
             .write_all(peer.ip().to_string().as_bytes())
             .expect("writes");
     });
-    let text = from.inside(|| {
+    let text = from.run_inside(|| {
         let mut stream = TcpStream::connect_timeout(&to.parse().expect("an address"), TIMEOUT)
             .unwrap_or_else(|e| panic!("{to}: {e}"));
         let mut text = String::new();

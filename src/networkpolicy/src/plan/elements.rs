@@ -34,19 +34,19 @@ impl ElementKey {
 }
 
 /// The chain of an element of a map; `None` for elements of sets.
-type Target = Option<Arc<str>>;
+type GotoChain = Option<Arc<str>>;
 
 /// Elements by set and key.
 #[derive(Debug, Default)]
 pub(crate) struct ElementStore {
-    sets: BTreeMap<Arc<str>, BTreeMap<ElementKey, Target>>,
+    sets: BTreeMap<Arc<str>, BTreeMap<ElementKey, GotoChain>>,
     /// The elements that have changed, with their state in the kernel.
-    changed: BTreeMap<(Arc<str>, ElementKey), Option<Target>>,
+    changed: BTreeMap<(Arc<str>, ElementKey), Option<GotoChain>>,
 }
 
 impl ElementStore {
     /// Adds, replaces or (with `None`) removes an element. `Some(None)` is an element of a set, `Some(Some(chain))` one of a map.
-    pub(crate) fn put(&mut self, set: &Arc<str>, key: ElementKey, value: Option<Target>) {
+    pub(crate) fn put(&mut self, set: &Arc<str>, key: ElementKey, value: Option<GotoChain>) {
         let elements = self.sets.entry(set.clone()).or_default();
         if elements.get(&key) == value.as_ref() {
             return;
@@ -89,7 +89,7 @@ impl ElementStore {
     }
 }
 
-fn element(set: &Arc<str>, key: ElementKey, value: &Target) -> Element {
+fn element(set: &Arc<str>, key: ElementKey, value: &GotoChain) -> Element {
     Element {
         set: set.to_string().into(),
         key: key.fields(),

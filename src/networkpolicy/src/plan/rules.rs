@@ -8,7 +8,7 @@ use kontiki_host::Protocol;
 use kontiki_host::nft::{self, NEIGHBOUR_DISCOVERY, delete_table_commands};
 
 use super::TableOptions;
-use super::table::{ChainSpec, NAME};
+use super::table::{ChainSpec, TABLE_NAME};
 
 use crate::policy::{Direction, PodPeer, Ports};
 
@@ -17,7 +17,7 @@ pub(crate) const RULES_MAX: usize = 2000;
 /// The maximum length of a comment.
 const COMMENT_BYTES_MAX: usize = 120;
 /// The maximum number of dropped connections that are listed per direction.
-const DROPPED_MAX: usize = 1024;
+const DROPPED_CONNECTIONS_MAX: usize = 1024;
 
 /// The hook. Packets have the addresses of pods here: after the translation of Service addresses, and before masquerading at 100. Packets
 /// that IPVS balances pass no earlier hook after their translation.
@@ -50,7 +50,7 @@ pub(super) fn comment(text: &str) -> String {
 }
 
 /// Returns the packet's address field for the local pod, and the field for the peer.
-fn sides(direction: Direction) -> (&'static str, &'static str) {
+fn address_fields(direction: Direction) -> (&'static str, &'static str) {
     match direction {
         Direction::Egress => ("saddr", "daddr"),
         Direction::Ingress => ("daddr", "saddr"),
@@ -61,7 +61,7 @@ fn sides(direction: Direction) -> (&'static str, &'static str) {
 /// family, which no policy covers, and could use them to bypass all policies.
 pub(crate) fn unused_family_commands(family: IpFamily, bridge: &str) -> String {
     let (table, rule) = (
-        nft::table(family, NAME),
+        nft::qualified_table_name(family, TABLE_NAME),
         format!("iifname \"{bridge}\" drop"),
     );
     format!(
@@ -72,7 +72,7 @@ pub(crate) fn unused_family_commands(family: IpFamily, bridge: &str) -> String {
 
 /// The commands for the part of the table that does not depend on policies, without the hook.
 pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> String {
-    let table = nft::table(family, NAME);
+    let table = nft::qualified_table_name(family, TABLE_NAME);
     let (ip, address) = (nft::family_name(family), nft::address_type(family));
     let mut out = delete_table_commands(&table);
     let mut command = |verb: &str, kind: &str, rest: &str| {
@@ -83,7 +83,7 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
     let pair = format!("{HAIRPIN_SET} {{ type {address} . {address}; }}");
     command("add", "set", &pair);
     for direction in Direction::BOTH {
-        let (name, (pod_field, _)) = (direction.name(), sides(direction));
+        let (name, (pod_field, _)) = (direction.name(), address_fields(direction));
         let pods = pods_map(direction);
         command(
             "add",
@@ -95,7 +95,7 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
             "add",
             "set",
             &format!(
-                "dropped-{name} {{ type {connection}; size {DROPPED_MAX}; flags dynamic,timeout; timeout 10m; }}"
+                "dropped-{name} {{ type {connection}; size {DROPPED_CONNECTIONS_MAX}; flags dynamic,timeout; timeout 10m; }}"
             ),
         );
         let (drop, check) = (format!("drop-{name}"), format!("check-{name}"));
@@ -150,8 +150,8 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
 }
 
 /// The commands that add the hooks.
-pub(super) fn hooks(family: IpFamily, options: &TableOptions) -> String {
-    let table = nft::table(family, NAME);
+pub(super) fn hook_commands(family: IpFamily, options: &TableOptions) -> String {
+    let table = nft::qualified_table_name(family, TABLE_NAME);
     let mut out = format!("add chain {table} {HOOK_CHAIN} {{ {HOOK} }}\n");
     // Packets of the node itself are not checked, so pods must not spoof its addresses. The kernel only refuses such sources when it routes
     // a packet, and not on a bridge.
@@ -191,14 +191,16 @@ pub(super) fn chain_rules(
     port_set: impl Fn(&(Protocol, String)) -> Arc<str>,
 ) -> Vec<String> {
     let (ip, name) = (nft::family_name(family), spec.direction.name());
-    let (_, peer_field) = sides(spec.direction);
+    let (_, peer_field) = address_fields(spec.direction);
     let mut out = Vec::new();
     for (ports, peers) in &spec.rules.0 {
         let peers: Vec<String> = match peers {
             None => vec![String::new()],
             Some(peers) => {
                 let pods = (!peers.pods.is_empty()).then(|| format!("@{}", peer_set(&peers.pods)));
-                let blocks = peers.blocks.text(|n| family.address(n).to_string());
+                let blocks = peers
+                    .ip_blocks
+                    .to_nft_elements(|n| family.address_from_integer(n).to_string());
                 let blocks = (!blocks.is_empty()).then(|| format!("{{ {} }}", blocks.join(", ")));
                 let both = pods.into_iter().chain(blocks);
                 both.map(|set| format!("{ip} {peer_field} {set} "))
@@ -233,7 +235,7 @@ fn port_matches(
 ) -> Vec<String> {
     let mut numbers = Vec::new();
     for (protocol, ranges) in &ports.numbers {
-        let ranges = ranges.text(|n| n.to_string());
+        let ranges = ranges.to_nft_elements(|n| n.to_string());
         numbers.extend(ranges.iter().map(|r| format!("{} . {r}", protocol.name())));
     }
     // Avoids `meta l4proto`: in an interval set's key, nft 1.0.6 emits a byte-order conversion for that single byte, which newer kernels

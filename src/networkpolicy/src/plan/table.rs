@@ -17,7 +17,7 @@ use crate::policy::{Direction, MergedRules, Namespaces, PodPeer};
 use crate::views::PodView;
 
 /// The name of the table.
-pub const NAME: &str = "kontiki-network-policy";
+pub const TABLE_NAME: &str = "kontiki-network-policy";
 
 /// The pods of the cluster.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ pub(crate) struct ChainSpec {
 #[derive(Debug)]
 struct SharedTableObject {
     name: Arc<str>,
-    users: usize,
+    reference_count: usize,
 }
 
 /// An update of the table as one transaction: first `before`, then the elements, then `after`.
@@ -55,31 +55,36 @@ pub struct TableChanges {
     /// The family of the table.
     pub family: IpFamily,
     /// The commands that add sets and chains.
-    pub before: String,
+    pub create_commands: String,
     /// The elements to delete.
-    pub delete: Vec<Element>,
+    pub deleted_elements: Vec<Element>,
     /// The elements to add.
-    pub add: Vec<Element>,
+    pub added_elements: Vec<Element>,
     /// The commands that delete chains and sets.
-    pub after: String,
+    pub delete_commands: String,
 }
 
 impl TableChanges {
     /// Whether nothing has changed.
     pub fn is_empty(&self) -> bool {
-        self.has_only_elements() && self.delete.is_empty() && self.add.is_empty()
+        self.changes_only_elements()
+            && self.deleted_elements.is_empty()
+            && self.added_elements.is_empty()
     }
 
     /// Whether chains and sets stay as they are.
-    pub fn has_only_elements(&self) -> bool {
-        self.before.is_empty() && self.after.is_empty()
+    pub fn changes_only_elements(&self) -> bool {
+        self.create_commands.is_empty() && self.delete_commands.is_empty()
     }
 
     /// The whole change as a script.
     pub fn script(&self) -> String {
-        let elements =
-            nft::elements::commands(&nft::table(self.family, NAME), &self.delete, &self.add);
-        format!("{}{elements}{}", self.before, self.after)
+        let elements = nft::elements::to_commands(
+            &nft::qualified_table_name(self.family, TABLE_NAME),
+            &self.deleted_elements,
+            &self.added_elements,
+        );
+        format!("{}{elements}{}", self.create_commands, self.delete_commands)
     }
 }
 
@@ -93,24 +98,24 @@ pub(crate) struct PolicyTable {
     port_sets: BTreeMap<(Protocol, String), SharedTableObject>,
     next_number: u64,
     /// Names of sets and chains that are not in the kernel yet.
-    new: BTreeSet<Arc<str>>,
+    uncreated_names: BTreeSet<Arc<str>>,
     /// The names of released chains that are still in the kernel.
-    old_chains: Vec<Arc<str>>,
-    old_sets: Vec<Arc<str>>,
+    released_chains: Vec<Arc<str>>,
+    released_sets: Vec<Arc<str>>,
 }
 
 impl PolicyTable {
     fn new_name(&mut self, prefix: &str) -> Arc<str> {
         self.next_number += 1;
         let name: Arc<str> = format!("{prefix}-{}", self.next_number).into();
-        self.new.insert(name.clone());
+        self.uncreated_names.insert(name.clone());
         name
     }
 
     /// Increments the reference count of a chain, creating the chain if necessary, and returns its name.
     pub(crate) fn acquire_chain(&mut self, spec: &Arc<ChainSpec>, pods: &ClusterPods) -> Arc<str> {
         if let Some(chain) = self.chains.get_mut(spec) {
-            chain.users += 1;
+            chain.reference_count += 1;
             return chain.name.clone();
         }
         for (ports, peers) in &spec.rules.0 {
@@ -124,7 +129,7 @@ impl PolicyTable {
         let name = self.new_name(spec.direction.name());
         let chain = SharedTableObject {
             name: name.clone(),
-            users: 1,
+            reference_count: 1,
         };
         self.chains.insert(spec.clone(), chain);
         name
@@ -135,8 +140,8 @@ impl PolicyTable {
         let Some(name) = release(&mut self.chains, spec) else {
             return;
         };
-        if !self.new.remove(&name) {
-            self.old_chains.push(name);
+        if !self.uncreated_names.remove(&name) {
+            self.released_chains.push(name);
         }
         for (ports, peers) in &spec.rules.0 {
             let ports = ports.iter().flat_map(|p| &p.names);
@@ -148,8 +153,8 @@ impl PolicyTable {
             }
             for set in unused {
                 self.elements.drop_set(&set);
-                if !self.new.remove(&set) {
-                    self.old_sets.push(set);
+                if !self.uncreated_names.remove(&set) {
+                    self.released_sets.push(set);
                 }
             }
         }
@@ -157,7 +162,7 @@ impl PolicyTable {
 
     fn acquire_peer_set(&mut self, peers: &BTreeSet<Arc<PodPeer>>, pods: &ClusterPods) {
         if let Some(set) = self.peer_sets.get_mut(peers) {
-            set.users += 1;
+            set.reference_count += 1;
             return;
         }
         let name = self.new_name("pods");
@@ -167,13 +172,18 @@ impl PolicyTable {
                     .put(&name, ElementKey::Address(*ip), Some(None));
             }
         }
-        self.peer_sets
-            .insert(peers.clone(), SharedTableObject { name, users: 1 });
+        self.peer_sets.insert(
+            peers.clone(),
+            SharedTableObject {
+                name,
+                reference_count: 1,
+            },
+        );
     }
 
     fn acquire_port_set(&mut self, port: &(Protocol, String), pods: &ClusterPods) {
         if let Some(set) = self.port_sets.get_mut(port) {
-            set.users += 1;
+            set.reference_count += 1;
             return;
         }
         let name = self.new_name("ports");
@@ -182,8 +192,13 @@ impl PolicyTable {
                 self.elements.put(&name, key, Some(None));
             }
         }
-        self.port_sets
-            .insert(port.clone(), SharedTableObject { name, users: 1 });
+        self.port_sets.insert(
+            port.clone(),
+            SharedTableObject {
+                name,
+                reference_count: 1,
+            },
+        );
     }
 
     /// Updates the sets that select this pod, or no longer select it.
@@ -220,9 +235,9 @@ impl PolicyTable {
     }
 
     /// The commands that create the sets and chains with these names.
-    fn creation(&self, is_included: impl Fn(&Arc<str>) -> bool) -> String {
+    fn create_commands(&self, is_included: impl Fn(&Arc<str>) -> bool) -> String {
         let (table, address) = (
-            nft::table(self.family, NAME),
+            nft::qualified_table_name(self.family, TABLE_NAME),
             nft::address_type(self.family),
         );
         let mut out = String::new();
@@ -258,37 +273,44 @@ impl PolicyTable {
 
     /// Returns the changes since the last call.
     pub(crate) fn take_changes(&mut self) -> TableChanges {
-        let new = std::mem::take(&mut self.new);
+        let new = std::mem::take(&mut self.uncreated_names);
         let before = if new.is_empty() {
             String::new()
         } else {
-            self.creation(|name| new.contains(name))
+            self.create_commands(|name| new.contains(name))
         };
         let (delete, add) = self.elements.take_changes();
-        let (table, mut after) = (nft::table(self.family, NAME), String::new());
+        let (table, mut after) = (
+            nft::qualified_table_name(self.family, TABLE_NAME),
+            String::new(),
+        );
         let mut remove = |verb: &str, kind: &str, names: &[Arc<str>]| {
             for name in names {
                 after.push_str(&format!("{verb} {kind} {table} {name}\n"));
             }
         };
-        let chains = std::mem::take(&mut self.old_chains);
+        let chains = std::mem::take(&mut self.released_chains);
         // A set can only be deleted when no rule refers to it.
         remove("flush", "chain", &chains);
         remove("delete", "chain", &chains);
-        remove("delete", "set", &std::mem::take(&mut self.old_sets));
+        remove("delete", "set", &std::mem::take(&mut self.released_sets));
         TableChanges {
             family: self.family,
-            before,
-            delete,
-            add,
-            after,
+            create_commands: before,
+            deleted_elements: delete,
+            added_elements: add,
+            delete_commands: after,
         }
     }
 
     /// The commands that create everything.
     pub(crate) fn full_script(&self) -> String {
-        self.creation(|_| true)
-            + &nft::elements::commands(&nft::table(self.family, NAME), &[], &self.elements.all())
+        self.create_commands(|_| true)
+            + &nft::elements::to_commands(
+                &nft::qualified_table_name(self.family, TABLE_NAME),
+                &[],
+                &self.elements.all(),
+            )
     }
 }
 
@@ -298,8 +320,8 @@ fn release<K: Ord + std::borrow::Borrow<Q>, Q: Ord + ?Sized>(
     key: &Q,
 ) -> Option<Arc<str>> {
     let shared = objects.get_mut(key)?;
-    shared.users -= 1;
-    if shared.users > 0 {
+    shared.reference_count -= 1;
+    if shared.reference_count > 0 {
         return None;
     }
     objects.remove(key).map(|s| s.name)

@@ -94,11 +94,11 @@ fn policy() -> impl Strategy<Value = Value> {
 /// A pod with its name and namespace, and sometimes with the address of another pod.
 fn pod() -> impl Strategy<Value = (ObjectName, Value)> {
     let address = prop_oneof![5 => Just(None), 1 => (0..PODS).prop_map(Some)];
-    let place = (0..PODS, 0..2u8, address);
-    (place, labels(), 0..4u8, 0..8u8).prop_map(|((i, ns, address), labels, port, state)| {
+    let identity = (0..PODS, 0..2u8, address);
+    (identity, labels(), 0..4u8, 0..8u8).prop_map(|((i, ns, address), labels, port, state)| {
         let (name, address) = (format!("p{i}"), address.unwrap_or(i));
         let node = if i % 3 == 2 { "n2" } else { NODE };
-        let third = if node == NODE { 1 } else { 2 };
+        let third_octet = if node == NODE { 1 } else { 2 };
         let ports = match port {
             0 => json!([]),
             1 => json!([{"name": "web", "containerPort": 80}]),
@@ -110,7 +110,7 @@ fn pod() -> impl Strategy<Value = (ObjectName, Value)> {
                 "creationTimestamp": format!("2026-01-0{}T00:00:00Z", i + 1)},
             "spec": {"nodeName": node, "hostNetwork": state == 0, "containers": [{"ports": ports}]},
             "status": {"phase": if state == 1 { "Failed" } else { "Running" },
-                "podIPs": [{"ip": format!("10.244.{third}.{address}")}, {"ip": format!("fd00::{address}")}]},
+                "podIPs": [{"ip": format!("10.244.{third_octet}.{address}")}, {"ip": format!("fd00::{address}")}]},
         });
         (ObjectName::new(format!("ns{ns}"), name), object)
     })
@@ -211,36 +211,36 @@ proptest! {
             log_dropped: true,
         };
         let run = |nft: &FakeNft, script: String| runtime.block_on(nft.run(&script));
-        run(&nft, plan.replacement(&options)).expect("a valid script");
+        run(&nft, plan.replacement_script(&options)).expect("a valid script");
         for changes in batches {
             for change in changes {
                 apply(change, &mut plan, &mut cluster);
             }
             let difference = plan.take_changes();
             prop_assert!(run(&nft, difference.script()).is_ok(), "{}", difference.script());
-            let table = nft.table("ip", NAME).expect("it exists");
+            let table = nft.table("ip", TABLE_NAME).expect("it exists");
             for packet in packets() {
                 prop_assert_eq!(interpreter::passes(&table, &packet), cluster.allows(&packet), "{:?}\n{:#?}\n{:#?}", packet, cluster, table);
             }
             // Incremental updates leave no garbage: a new process builds the same table.
-            run(&replaced, plan.replacement(&options)).expect("a valid script");
-            prop_assert_eq!(replaced.table("ip", NAME).expect("it exists"), table);
+            run(&replaced, plan.replacement_script(&options)).expect("a valid script");
+            prop_assert_eq!(replaced.table("ip", TABLE_NAME).expect("it exists"), table);
             prop_assert!(plan.take_changes().is_empty());
         }
     }
 }
 
 #[test]
-fn a_pod_that_changes_is_a_change_of_elements() {
+fn a_change_of_pod_labels_changes_only_set_elements() {
     let mut plan = PolicyPlan::new(NODE, IpFamily::V4);
     let pod = |labels: Value| {
         let object = json!({"metadata": {"name": "p", "namespace": "ns", "labels": labels}, "spec": {"nodeName": "n2"},
             "status": {"podIPs": [{"ip": "10.244.2.1"}]}});
         parse::<PodView>(Some(&object)).map(Arc::new)
     };
-    let own = json!({"metadata": {"name": "own", "namespace": "ns"}, "spec": {"nodeName": NODE}, "status": {"podIPs": [{"ip": "10.244.1.1"}]}});
-    let own = parse::<PodView>(Some(&own)).map(Arc::new);
-    plan.set_pod(&ObjectName::new("ns", "own"), own.as_ref(), None);
+    let local_pod = json!({"metadata": {"name": "own", "namespace": "ns"}, "spec": {"nodeName": NODE}, "status": {"podIPs": [{"ip": "10.244.1.1"}]}});
+    let local_pod = parse::<PodView>(Some(&local_pod)).map(Arc::new);
+    plan.set_pod(&ObjectName::new("ns", "own"), local_pod.as_ref(), None);
     let policy =
         json!({"spec": {"ingress": [{"from": [{"podSelector": {"matchLabels": {"a": "1"}}}]}]}});
     plan.set_policy(
@@ -256,7 +256,10 @@ fn a_pod_that_changes_is_a_change_of_elements() {
     ] {
         plan.set_pod(&name, pod(labels).as_ref(), None);
         let changes = plan.take_changes();
-        assert!(changes.has_only_elements());
-        assert_eq!((changes.delete.len(), changes.add.len()), (deleted, added));
+        assert!(changes.changes_only_elements());
+        assert_eq!(
+            (changes.deleted_elements.len(), changes.added_elements.len()),
+            (deleted, added)
+        );
     }
 }

@@ -22,7 +22,7 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 pub(crate) const PODS: [&str; 3] = ["a", "b", "c"];
 
-pub(crate) fn policies() -> &'static Resource {
+pub(crate) fn policy_resource() -> &'static Resource {
     catalogue::by_name("networking.k8s.io", "v1", "networkpolicies").expect("it exists")
 }
 
@@ -42,7 +42,7 @@ impl TestNode {
 
     /// The pods have IPv4 addresses, and IPv6 addresses if that is one of these families.
     pub(crate) fn with_families(families: DualStack<IpFamily>) -> TestNode {
-        let (host, has_ipv6) = (BridgedHost::new(&PODS), families.has(IpFamily::V6));
+        let (host, has_ipv6) = (BridgedHost::new(&PODS), families.has_family(IpFamily::V6));
         let mut any = IpAddr::from(Ipv4Addr::UNSPECIFIED);
         if has_ipv6 {
             host.add_ipv6();
@@ -55,9 +55,9 @@ impl TestNode {
             external,
         } = host;
         external.ip("route add default via 192.0.2.1");
-        for at in pods.iter().chain([&external]) {
+        for namespace in pods.iter().chain([&external]) {
             for port in [80, 8080] {
-                serve(at, any, port);
+                serve(namespace, any, port);
             }
         }
         let api = FakeApi::default();
@@ -69,7 +69,7 @@ impl TestNode {
             known::namespaces(),
             json!({"metadata": {"name": "ns", "labels": {"team": "one"}}}),
         );
-        let m = TestNode {
+        let test_node = TestNode {
             node,
             pods,
             external,
@@ -77,13 +77,13 @@ impl TestNode {
             families,
         };
         for i in 0..PODS.len() {
-            m.pod(i, &[pod_ip(i), kontiki_host::testing::member_ipv6(i)]);
+            test_node.put_pod(i, &[pod_ip(i), kontiki_host::testing::member_ipv6(i)]);
         }
-        m
+        test_node
     }
 
     /// Writes the object of a pod, which has its name as the label `app`.
-    pub(crate) fn pod(&self, i: usize, ips: &[IpAddr]) {
+    pub(crate) fn put_pod(&self, i: usize, ips: &[IpAddr]) {
         let ips: Vec<Value> = ips.iter().map(|ip| json!({"ip": ip.to_string()})).collect();
         self.api.put(
             known::pods(),
@@ -94,28 +94,28 @@ impl TestNode {
     }
 
     /// Writes a policy for the pods with this label `app`.
-    pub(crate) fn policy(&self, name: &str, app: &str, spec: &Value) {
+    pub(crate) fn put_policy(&self, name: &str, app: &str, spec: &Value) {
         let mut spec = spec.clone();
         spec["podSelector"] = json!({"matchLabels": {"app": app}});
         let object = json!({"metadata": {"name": name, "namespace": "ns"}, "spec": spec});
-        self.api.put(policies(), object);
+        self.api.put(policy_resource(), object);
     }
 
     /// Waits until new connections get this result.
-    pub(crate) fn eventually(&self, from: &NetworkNamespace, to: &str, connects: bool) {
+    pub(crate) fn wait_for_reachability(&self, from: &NetworkNamespace, to: &str, connects: bool) {
         eventually(&format!("{to}: {connects}"), || {
-            reaches(from, to) == connects
+            tcp_reaches(from, to) == connects
         });
     }
 }
 
 /// Runs TCP and UDP echo servers until the test exits.
-fn serve(at: &NetworkNamespace, any: IpAddr, port: u16) {
-    let (listener, socket) = at.inside(|| {
+fn serve(namespace: &NetworkNamespace, any: IpAddr, port: u16) {
+    let (listener, socket) = namespace.run_inside(|| {
         let listener = TcpListener::bind((any, port)).expect("a free port");
         (listener, UdpSocket::bind((any, port)).expect("a free port"))
     });
-    at.thread(move || {
+    namespace.spawn_thread(move || {
         for stream in listener.incoming() {
             let mut stream = stream.expect("accepts");
             std::thread::spawn(move || {
@@ -124,7 +124,7 @@ fn serve(at: &NetworkNamespace, any: IpAddr, port: u16) {
             });
         }
     });
-    at.thread(move || {
+    namespace.spawn_thread(move || {
         let mut buffer = [0; 16];
         loop {
             let (n, peer) = socket.recv_from(&mut buffer).expect("receives");
@@ -136,7 +136,7 @@ fn serve(at: &NetworkNamespace, any: IpAddr, port: u16) {
 /// Opens a connection; `None` if the first packet is dropped.
 pub(crate) fn connect(from: &NetworkNamespace, to: &str) -> Option<TcpStream> {
     let to: SocketAddr = to.parse().expect("an address");
-    match from.inside(|| TcpStream::connect_timeout(&to, SHORT_TIMEOUT)) {
+    match from.run_inside(|| TcpStream::connect_timeout(&to, SHORT_TIMEOUT)) {
         Ok(stream) => Some(stream),
         Err(e) if e.kind() == ErrorKind::TimedOut => None,
         Err(e) => panic!("{to}: {e}"),
@@ -144,12 +144,12 @@ pub(crate) fn connect(from: &NetworkNamespace, to: &str) -> Option<TcpStream> {
 }
 
 /// Whether a new TCP connection is answered.
-pub(crate) fn reaches(from: &NetworkNamespace, to: &str) -> bool {
-    connect(from, to).is_some_and(|mut stream| answers(&mut stream))
+pub(crate) fn tcp_reaches(from: &NetworkNamespace, to: &str) -> bool {
+    connect(from, to).is_some_and(|mut stream| gets_echo(&mut stream))
 }
 
 /// Whether the server answers on this connection.
-pub(crate) fn answers(stream: &mut TcpStream) -> bool {
+pub(crate) fn gets_echo(stream: &mut TcpStream) -> bool {
     let timeout = Some(SHORT_TIMEOUT);
     stream.set_read_timeout(timeout).expect("a setting");
     stream.write_all(b"x").expect("it is sent");
@@ -158,7 +158,7 @@ pub(crate) fn answers(stream: &mut TcpStream) -> bool {
 
 /// Whether a UDP request is answered.
 pub(crate) fn udp_reaches(from: &NetworkNamespace, to: &str) -> bool {
-    let socket = from.inside(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a port"));
+    let socket = from.run_inside(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a port"));
     socket
         .set_read_timeout(Some(SHORT_TIMEOUT))
         .expect("a setting");
@@ -198,7 +198,7 @@ impl Enforcement {
         let (admissions, requests) = mpsc::channel::<Admission>();
         let (ready, is_ready) = mpsc::channel();
         let (api, families) = (test_node.api.api(), test_node.families);
-        let thread = test_node.node.thread(move || {
+        let thread = test_node.node.spawn_thread(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build();
@@ -210,7 +210,7 @@ impl Enforcement {
                     ..NetworkPolicyConfig::new("n1")
                 };
                 let policies = NetworkPolicies::start(config, &api, &nft, &tasks);
-                policies.synced().await;
+                policies.wait_until_enforced().await;
                 ready.send(()).expect("the test waits");
                 loop {
                     match requests.try_recv() {
@@ -225,7 +225,7 @@ impl Enforcement {
                     }
                 }
                 tasks.stop().await;
-                assert_eq!(tasks.failed(), None);
+                assert_eq!(tasks.failure(), None);
             });
         });
         is_ready.recv_timeout(DEADLINE).expect("it starts");

@@ -6,8 +6,8 @@ use std::net::UdpSocket;
 use serde_json::json;
 
 use crate::node::{
-    Enforcement, SHORT_TIMEOUT, TestNode, answers, connect, eventually, pod_ip, policies, reaches,
-    udp_reaches,
+    Enforcement, SHORT_TIMEOUT, TestNode, connect, eventually, gets_echo, pod_ip, policy_resource,
+    tcp_reaches, udp_reaches,
 };
 
 #[test]
@@ -15,23 +15,23 @@ fn ingress_is_limited_to_peers_and_ports() {
     let test_node = TestNode::new();
     let _enforcement = Enforcement::start(&test_node);
     let [a, b, c] = [&test_node.pods[0], &test_node.pods[1], &test_node.pods[2]];
-    assert!(reaches(b, "10.244.0.7:80"));
+    assert!(tcp_reaches(b, "10.244.0.7:80"));
     assert!(
         !test_node.node.nft("list tables").contains("network-policy"),
         "there is no policy"
     );
     let from_a = json!({"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": [{"port": "web"}, {"protocol": "UDP", "port": 79, "endPort": 80}]});
-    test_node.policy("c", "c", &json!({"ingress": [from_a]}));
-    test_node.eventually(b, "10.244.0.7:8080", false);
-    assert!(reaches(a, "10.244.0.7:8080"));
-    assert!(!reaches(a, "10.244.0.7:80"));
+    test_node.put_policy("c", "c", &json!({"ingress": [from_a]}));
+    test_node.wait_for_reachability(b, "10.244.0.7:8080", false);
+    assert!(tcp_reaches(a, "10.244.0.7:8080"));
+    assert!(!tcp_reaches(a, "10.244.0.7:80"));
     assert!(udp_reaches(a, "10.244.0.7:80") && !udp_reaches(a, "10.244.0.7:8080"));
     assert!(!udp_reaches(b, "10.244.0.7:80"));
-    assert!(!reaches(&test_node.external, "10.244.0.7:8080"));
+    assert!(!tcp_reaches(&test_node.external, "10.244.0.7:8080"));
     // Still allowed: the kubelet's probes, replies to the pod's own connections, and traffic to other pods.
-    assert!(reaches(&test_node.node, "10.244.0.7:80"));
-    assert!(reaches(c, "10.244.0.6:80") && udp_reaches(c, "192.0.2.2:80"));
-    assert!(reaches(a, "10.244.0.6:80"));
+    assert!(tcp_reaches(&test_node.node, "10.244.0.7:80"));
+    assert!(tcp_reaches(c, "10.244.0.6:80") && udp_reaches(c, "192.0.2.2:80"));
+    assert!(tcp_reaches(a, "10.244.0.6:80"));
     let dropped = test_node
         .node
         .nft("list set ip kontiki-network-policy dropped-ingress");
@@ -40,52 +40,52 @@ fn ingress_is_limited_to_peers_and_ports() {
         "{dropped}"
     );
 
-    test_node.api.remove(policies(), "ns", "c");
-    test_node.eventually(b, "10.244.0.7:80", true);
+    test_node.api.remove(policy_resource(), "ns", "c");
+    test_node.wait_for_reachability(b, "10.244.0.7:80", true);
     eventually("the table is gone", || {
         !test_node.node.nft("list tables").contains("network-policy")
     });
 }
 
 #[test]
-fn egress_is_limited_to_blocks() {
+fn egress_is_limited_to_ip_blocks() {
     let test_node = TestNode::new();
     let _enforcement = Enforcement::start(&test_node);
     let a = &test_node.pods[0];
     let block = json!({"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.128/25"]}});
     let spec =
         json!({"policyTypes": ["Egress"], "egress": [{"to": [block], "ports": [{"port": 80}]}]});
-    test_node.policy("a", "a", &spec);
-    test_node.eventually(a, "10.244.0.6:80", false);
-    assert!(reaches(a, "192.0.2.2:80") && !reaches(a, "192.0.2.2:8080"));
+    test_node.put_policy("a", "a", &spec);
+    test_node.wait_for_reachability(a, "10.244.0.6:80", false);
+    assert!(tcp_reaches(a, "192.0.2.2:80") && !tcp_reaches(a, "192.0.2.2:8080"));
     assert!(
-        reaches(&test_node.pods[1], "10.244.0.5:80"),
+        tcp_reaches(&test_node.pods[1], "10.244.0.5:80"),
         "ingress is not restricted"
     );
 }
 
 /// The node may reach all its pods, so no pod may spoof the node's address.
 #[test]
-fn a_pod_cannot_send_as_the_node() {
+fn a_pod_cannot_spoof_the_address_of_the_node() {
     let test_node = TestNode::new();
     let _enforcement = Enforcement::start(&test_node);
     let (b, c) = (&test_node.pods[1], &test_node.pods[2]);
     b.ip("addr add 10.244.0.1/32 dev lo");
-    let server = c.inside(|| UdpSocket::bind(("0.0.0.0", 9000)).expect("a free port"));
+    let server = c.run_inside(|| UdpSocket::bind(("0.0.0.0", 9000)).expect("a free port"));
     server
         .set_read_timeout(Some(SHORT_TIMEOUT))
         .expect("a setting");
     let arrives = || {
-        let spoofing = b.inside(|| UdpSocket::bind(("10.244.0.1", 0)).expect("a port"));
+        let spoofing = b.run_inside(|| UdpSocket::bind(("10.244.0.1", 0)).expect("a port"));
         spoofing
             .send_to(b"x", "10.244.0.7:9000")
             .expect("it is sent");
         server.recv(&mut [0]).is_ok()
     };
     assert!(arrives());
-    test_node.policy("c", "c", &json!({}));
+    test_node.put_policy("c", "c", &json!({}));
     eventually("it is dropped", || !arrives());
-    assert!(reaches(&test_node.node, "10.244.0.7:80"));
+    assert!(tcp_reaches(&test_node.node, "10.244.0.7:80"));
 }
 
 #[test]
@@ -93,11 +93,11 @@ fn broadcasts_and_multicasts_do_not_reach_an_isolated_pod() {
     let test_node = TestNode::new();
     let _enforcement = Enforcement::start(&test_node);
     let (b, c) = (&test_node.pods[1], &test_node.pods[2]);
-    let server = c.inside(|| UdpSocket::bind(("0.0.0.0", 9000)).expect("a free port"));
+    let server = c.run_inside(|| UdpSocket::bind(("0.0.0.0", 9000)).expect("a free port"));
     server
         .set_read_timeout(Some(SHORT_TIMEOUT))
         .expect("a setting");
-    let client = b.inside(|| UdpSocket::bind(("10.244.0.6", 0)).expect("a port"));
+    let client = b.run_inside(|| UdpSocket::bind(("10.244.0.6", 0)).expect("a port"));
     client.set_broadcast(true).expect("a setting");
     let arrives = |to: &str| {
         client.send_to(b"x", (to, 9000)).expect("it is sent");
@@ -107,7 +107,7 @@ fn broadcasts_and_multicasts_do_not_reach_an_isolated_pod() {
     for to in destinations {
         eventually(to, || arrives(to));
     }
-    test_node.policy("c", "c", &json!({}));
+    test_node.put_policy("c", "c", &json!({}));
     for to in destinations {
         eventually(to, || !arrives(to));
     }
@@ -126,72 +126,74 @@ fn services_are_checked_by_their_endpoints() {
     );
     let _enforcement = Enforcement::start(&test_node);
     let from_a = json!({"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": [{"port": 8080}]});
-    test_node.policy("c", "c", &json!({"ingress": [from_a]}));
+    test_node.put_policy("c", "c", &json!({"ingress": [from_a]}));
     let (service, [a, b, c]) = (
         "10.96.0.1:80",
         [&test_node.pods[0], &test_node.pods[1], &test_node.pods[2]],
     );
-    test_node.eventually(b, service, false);
-    assert!(reaches(a, service));
+    test_node.wait_for_reachability(b, service, false);
+    assert!(tcp_reaches(a, service));
     // A pod can always reach itself.
-    assert!(reaches(c, service));
+    assert!(tcp_reaches(c, service));
 }
 
 #[test]
-fn a_new_policy_cuts_connections() {
+fn a_new_policy_blocks_existing_connections() {
     let test_node = TestNode::new();
-    test_node.policy("other", "b", &json!({}));
+    test_node.put_policy("other", "b", &json!({}));
     let _enforcement = Enforcement::start(&test_node);
     let mut old = connect(&test_node.pods[0], "10.244.0.7:80").expect("it connects");
-    assert!(answers(&mut old));
-    test_node.policy("c", "c", &json!({}));
-    eventually("the connection is blocked", || !answers(&mut old));
+    assert!(gets_echo(&mut old));
+    test_node.put_policy("c", "c", &json!({}));
+    eventually("the connection is blocked", || !gets_echo(&mut old));
 }
 
 #[test]
 fn a_new_pod_has_no_network_without_its_policies() {
     let test_node = TestNode::new();
-    test_node.pod(0, &[]);
-    test_node.policy("a", "a", &json!({"policyTypes": ["Egress"], "egress": [{"to": [{"podSelector": {"matchLabels": {"app": "b"}}}]}]}));
+    test_node.put_pod(0, &[]);
+    test_node.put_policy("a", "a", &json!({"policyTypes": ["Egress"], "egress": [{"to": [{"podSelector": {"matchLabels": {"app": "b"}}}]}]}));
     let enforcement = Enforcement::start(&test_node);
     let a = &test_node.pods[0];
     assert!(
-        !reaches(a, "10.244.0.6:80"),
+        !tcp_reaches(a, "10.244.0.6:80"),
         "its policies are not known yet"
     );
     assert_eq!(enforcement.admit("a", pod_ip(0)), Ok(()));
-    assert!(reaches(a, "10.244.0.6:80") && !reaches(a, "10.244.0.7:80"));
+    assert!(tcp_reaches(a, "10.244.0.6:80") && !tcp_reaches(a, "10.244.0.7:80"));
     // The result is the same once the pod's status has the address.
-    test_node.pod(0, &[pod_ip(0)]);
-    assert!(reaches(a, "10.244.0.6:80") && !reaches(a, "10.244.0.7:80"));
+    test_node.put_pod(0, &[pod_ip(0)]);
+    assert!(tcp_reaches(a, "10.244.0.6:80") && !tcp_reaches(a, "10.244.0.7:80"));
 }
 
 #[test]
-fn policies_hold_in_both_families_and_for_link_local_addresses() {
+fn policies_apply_in_both_families_and_to_link_local_addresses() {
     let test_node = TestNode::with_families("IPv4,IPv6".parse().expect("valid"));
     let [a, b, c] = [&test_node.pods[0], &test_node.pods[1], &test_node.pods[2]];
     c.ip("addr add fe80::c/64 dev eth0 nodad");
     let index = b.ip("-o link show eth0");
     let index = index.split(':').next().expect("a number");
     let link_local = format!("[fe80::c%{index}]:80");
-    test_node.eventually(b, &link_local, true);
+    test_node.wait_for_reachability(b, &link_local, true);
 
     let _enforcement = Enforcement::start(&test_node);
     let block = json!({"ipBlock": {"cidr": "2001:db8::/64", "except": ["2001:db8::100/120"]}});
     let from = json!([{"podSelector": {"matchLabels": {"app": "a"}}}, block]);
-    test_node.policy(
+    test_node.put_policy(
         "c",
         "c",
         &json!({"ingress": [{"from": from, "ports": [{"port": "web"}]}]}),
     );
-    test_node.eventually(b, "[fd00:10:244::7]:8080", false);
+    test_node.wait_for_reachability(b, "[fd00:10:244::7]:8080", false);
     // Neighbour discovery passes, although no policy allows it.
-    test_node.eventually(a, "[fd00:10:244::7]:8080", true);
-    test_node.eventually(&test_node.external, "[fd00:10:244::7]:8080", true);
-    test_node.eventually(&test_node.node, "[fd00:10:244::7]:80", true);
-    assert!(!reaches(a, "[fd00:10:244::7]:80") && !reaches(b, &link_local));
-    assert!(reaches(a, "10.244.0.7:8080") && !reaches(&test_node.external, "10.244.0.7:8080"));
+    test_node.wait_for_reachability(a, "[fd00:10:244::7]:8080", true);
+    test_node.wait_for_reachability(&test_node.external, "[fd00:10:244::7]:8080", true);
+    test_node.wait_for_reachability(&test_node.node, "[fd00:10:244::7]:80", true);
+    assert!(!tcp_reaches(a, "[fd00:10:244::7]:80") && !tcp_reaches(b, &link_local));
+    assert!(
+        tcp_reaches(a, "10.244.0.7:8080") && !tcp_reaches(&test_node.external, "10.244.0.7:8080")
+    );
     // This change affects only set and map elements.
-    test_node.pod(0, &[pod_ip(0)]);
-    test_node.eventually(a, "[fd00:10:244::7]:8080", false);
+    test_node.put_pod(0, &[pod_ip(0)]);
+    test_node.wait_for_reachability(a, "[fd00:10:244::7]:8080", false);
 }

@@ -3,24 +3,24 @@
 
 use serde_json::json;
 
-use crate::node::{Enforcement, TestNode, policies, reaches};
+use crate::node::{Enforcement, TestNode, policy_resource, tcp_reaches};
 
 #[test]
 fn policies_outlive_the_process() {
     let test_node = TestNode::new();
     let spec = json!({"ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "a"}}}]}]});
-    test_node.policy("c", "c", &spec);
+    test_node.put_policy("c", "c", &spec);
     drop(Enforcement::start(&test_node));
     let is_in_force = || {
-        reaches(&test_node.pods[0], "10.244.0.7:80")
-            && !reaches(&test_node.pods[1], "10.244.0.7:80")
+        tcp_reaches(&test_node.pods[0], "10.244.0.7:80")
+            && !tcp_reaches(&test_node.pods[1], "10.244.0.7:80")
     };
     assert!(is_in_force());
     let enforcement = Enforcement::start(&test_node);
     assert!(is_in_force());
     drop(enforcement);
     // This policy is deleted while the process is stopped.
-    test_node.api.remove(policies(), "ns", "c");
+    test_node.api.remove(policy_resource(), "ns", "c");
     let _enforcement = Enforcement::start(&test_node);
-    assert!(reaches(&test_node.pods[1], "10.244.0.7:80"));
+    assert!(tcp_reaches(&test_node.pods[1], "10.244.0.7:80"));
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use kontiki_api::catalogue::known;
 use serde_json::json;
 
-use crate::node::{Enforcement, TestNode, eventually, policies, reaches, udp_reaches};
+use crate::node::{Enforcement, TestNode, eventually, policy_resource, tcp_reaches, udp_reaches};
 
 const POLICIES: usize = 1000;
 const PODS: usize = 1000;
@@ -45,16 +45,16 @@ fn changes_are_fast_and_disturb_no_connection() {
     for i in 0..POLICIES {
         let from = json!({"podSelector": {"matchLabels": {"group": (i % 10).to_string()}}});
         let spec = json!({"ingress": [{"from": [from], "ports": [{"port": 1000 + i}]}]});
-        test_node.policy(&format!("policy{i}"), &format!("p{i}"), &spec);
+        test_node.put_policy(&format!("policy{i}"), &format!("p{i}"), &spec);
     }
     let _enforcement = Enforcement::start(&test_node);
     let (a, b) = (&test_node.pods[0], &test_node.pods[1]);
-    test_node.policy(
+    test_node.put_policy(
         "b",
         "c",
         &json!({"ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "b"}}}]}]}),
     );
-    test_node.eventually(a, "10.244.0.7:80", false);
+    test_node.wait_for_reachability(a, "10.244.0.7:80", false);
 
     let (is_done, mut times) = (AtomicBool::new(false), Vec::new());
     std::thread::scope(|s| {
@@ -62,22 +62,23 @@ fn changes_are_fast_and_disturb_no_connection() {
             let mut count = 0;
             while !is_done.load(Ordering::Relaxed) {
                 // A lost SYN would only be retransmitted after a second.
-                assert!(reaches(b, "10.244.0.7:80"), "a packet was lost");
+                assert!(tcp_reaches(b, "10.244.0.7:80"), "a packet was lost");
                 count += 1;
             }
             count
         });
         for i in 0..CHANGES {
-            let socket = a.inside(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a port"));
+            let socket =
+                a.run_inside(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a port"));
             socket
                 .set_read_timeout(Some(Duration::from_millis(1)))
                 .expect("a setting");
             socket.connect("10.244.0.7:80").expect("an address");
             let port = json!([{"protocol": "UDP", "port": 80}, {"port": 2000 + i}]);
             let spec = json!({"ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": port}]});
-            test_node.policy("a", "c", &spec);
+            test_node.put_policy("a", "c", &spec);
             times.push(time_to_answer(&socket));
-            test_node.api.remove(policies(), "ns", "a");
+            test_node.api.remove(policy_resource(), "ns", "a");
             eventually("the policy is gone", || !udp_reaches(a, "10.244.0.7:80"));
         }
         is_done.store(true, Ordering::Relaxed);

@@ -12,7 +12,7 @@ use crate::node::{Enforcement, SHORT_TIMEOUT, TestNode, eventually, udp_reaches}
 /// A raw socket for SCTP over IPv4. It is wrapped in `UdpSocket` only for that type's send and receive methods.
 fn raw_socket(namespace: &NetworkNamespace) -> UdpSocket {
     let open = || rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::SCTP));
-    UdpSocket::from(namespace.inside(open).expect("a raw socket"))
+    UdpSocket::from(namespace.run_inside(open).expect("a raw socket"))
 }
 
 /// The first packet of an association (RFC 9260), with the checksum that conntrack verifies.
@@ -45,7 +45,7 @@ fn sctp_is_limited_to_peers_and_ports() {
     };
     eventually("there is no policy", || arrives(b, 80) && arrives(a, 8080));
     let rule = json!({"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": [{"protocol": "SCTP", "port": 80}]});
-    test_node.policy("c", "c", &json!({"ingress": [rule]}));
+    test_node.put_policy("c", "c", &json!({"ingress": [rule]}));
     eventually("another peer is dropped", || !arrives(b, 80));
     assert!(arrives(a, 80));
     assert!(!arrives(a, 8080), "another port");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::{Stream, TryStreamExt};
 use kontiki_machine::config::InitConfig;
 use kontiki_machine::{Secret, boot_entry};
-use kontiki_pki::{Identity, MACHINE_NAME};
+use kontiki_pki::{Identity, MACHINE_API_DNS_NAME};
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
@@ -99,7 +99,7 @@ impl MachineClient {
                 &identity.cert_pem,
                 &identity.key_pem,
             ))
-            .domain_name(MACHINE_NAME);
+            .domain_name(MACHINE_API_DNS_NAME);
         let endpoint = Endpoint::from_shared(format!("https://{address}"))
             .map_err(|_| ClientError::Address(machine.to_owned()))?;
         let unreachable = |source| ClientError::Unreachable {

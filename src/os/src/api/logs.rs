@@ -15,7 +15,7 @@ use super::{LogSource, LogsResponse};
 use crate::pid1::KERNEL_LOG;
 use crate::supervisor;
 
-const CONTAINERD: &str = "/var/lib/kontiki/containerd.log";
+const CONTAINERD_LOG_FILE: &str = "/var/lib/kontiki/containerd.log";
 /// The maximum number of bytes read from the end of a file for the initial lines.
 const TAIL_BYTES_MAX: u64 = 4 << 20;
 /// The poll interval for new lines.
@@ -31,7 +31,7 @@ pub(super) fn read(source: LogSource, lines: usize, follow: bool) -> io::Result<
     let path = match source {
         LogSource::Node => supervisor::LOG_FILE,
         LogSource::Kernel => KERNEL_LOG,
-        LogSource::Containerd => CONTAINERD,
+        LogSource::Containerd => CONTAINERD_LOG_FILE,
     };
     let log = LogReader::open(path.into(), source == LogSource::Kernel)?;
     Ok(into_stream(log, lines, follow))

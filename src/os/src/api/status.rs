@@ -31,7 +31,7 @@ pub(super) fn response(status: MachineStatus) -> StatusResponse {
         disk_bytes,
         disk_available_bytes,
         boot_id: boot_id.trim_end().to_owned(),
-        slot: bootloader::running_slot().map_or_else(String::new, |s| s.partition().into()),
+        slot: bootloader::running_slot().map_or_else(String::new, |s| s.partition_name().into()),
     }
 }
 

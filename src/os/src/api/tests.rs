@@ -49,15 +49,15 @@ async fn only_administrators_have_access() {
         .into();
     let issue = |ca: &Ca, profile| ca.issue(&profile).expect("issued");
     let (machine, tasks) = (Arc::new(FakeMachine::default()), Tasks::default());
-    let server_keys = issue(&ca, Profile::machine(Lifetime::Year));
+    let server_keys = issue(&ca, Profile::machine_api(Lifetime::Year));
     let served = serve(&server_keys, ca.cert_pem(), machine.clone(), &tasks).await;
     let address = format!("[::1]:{}", served.expect("served").port());
-    let connect = async |by: &Ca, group: &str| {
-        let identity = issue(by, Profile::client("me", group));
+    let connect = async |issuer: &Ca, group: &str| {
+        let identity = issue(issuer, Profile::client("me", group));
         MachineClient::connect(&address, ca.cert_pem(), &identity).await
     };
 
-    let mut admin = connect(&ca, MASTERS).await.expect("connected");
+    let mut admin = connect(&ca, ADMIN_GROUP).await.expect("connected");
     let status = admin.status().await.expect("answered");
     assert_eq!(
         (&*status.name, &*status.error),
@@ -104,7 +104,7 @@ async fn only_administrators_have_access() {
     let refused = node.status().await.expect_err("it is a node").to_string();
     assert_eq!(refused, "me is not in the group system:masters");
     // With TLS 1.3 the refusal of a client certificate arrives with the first response.
-    let other_ca = match connect(&other, MASTERS).await {
+    let other_ca = match connect(&other, ADMIN_GROUP).await {
         Ok(mut client) => client.status().await.map(drop),
         Err(e) => Err(e),
     };
@@ -137,7 +137,7 @@ async fn the_connection_of_a_vanished_client_is_closed() {
     let tasks = Tasks::default();
     let (machine, server_keys) = (
         Arc::new(FakeMachine::default()),
-        issue(Profile::machine(Lifetime::Year)),
+        issue(Profile::machine_api(Lifetime::Year)),
     );
     let served = serve(&server_keys, ca.cert_pem(), machine, &tasks).await;
     let port = served.expect("served").port();
@@ -149,21 +149,21 @@ async fn the_connection_of_a_vanished_client_is_closed() {
         let (mut client, _) = proxy.accept().await.expect("the client");
         let server = TcpStream::connect(("127.0.0.1", port)).await;
         let mut server = server.expect("the machine");
-        let (mut here, mut there) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+        let (mut from_client, mut from_server) = (vec![0; 1 << 16], vec![0; 1 << 16]);
         loop {
             tokio::select! {
-                n = client.read(&mut here) => {
-                    server.write_all(&here[..n.expect("read")]).await.expect("written");
+                n = client.read(&mut from_client) => {
+                    server.write_all(&from_client[..n.expect("read")]).await.expect("written");
                 }
-                n = server.read(&mut there) => {
-                    client.write_all(&there[..n.expect("read")]).await.expect("written");
+                n = server.read(&mut from_server) => {
+                    client.write_all(&from_server[..n.expect("read")]).await.expect("written");
                 }
                 _ = &mut vanished => break,
             }
         }
-        while server.read(&mut there).await.is_ok_and(|n| n > 0) {}
+        while server.read(&mut from_server).await.is_ok_and(|n| n > 0) {}
     });
-    let admin = issue(Profile::client("me", MASTERS));
+    let admin = issue(Profile::client("me", ADMIN_GROUP));
     let mut admin = MachineClient::connect(&address, ca.cert_pem(), &admin)
         .await
         .expect("connected");
@@ -177,9 +177,11 @@ async fn the_connection_of_a_vanished_client_is_closed() {
 #[test]
 fn a_certificate_expires_while_its_connection_is_open() {
     let ca = Ca::create("a").expect("made");
-    let admin = ca.issue(&Profile::client("me", MASTERS)).expect("issued");
+    let admin = ca
+        .issue(&Profile::client("me", ADMIN_GROUP))
+        .expect("issued");
     let chain = kontiki_pki::tls::certificates(&admin.cert_pem).expect("PEM");
-    let validity = Validity::of(&admin.cert_pem).expect("a validity");
+    let validity = Validity::from_pem(&admin.cert_pem).expect("a validity");
     let clock = kontiki_base::FakeClock::at(validity.not_after);
     let check = || check_certificate(&chain, &clock).map_err(|e| e.code());
     assert_eq!(check(), Ok(()));

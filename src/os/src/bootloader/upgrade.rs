@@ -47,7 +47,7 @@ pub struct Upgrade {
 
 /// A part of the new version.
 pub struct UpgradePart {
-    what: &'static str,
+    name: &'static str,
     file: File,
     hasher: Sha256,
     is_complete: bool,
@@ -70,16 +70,17 @@ impl Upgrade {
             .discard_trial()
             .map_err(write_error("boot loader entry"))?;
         let slot = entries.running_slot.other();
-        let device = partitions::find_by_name(slot.partition()).ok_or(UpgradeError::NoSlots)?;
+        let device =
+            partitions::find_by_name(slot.partition_name()).ok_or(UpgradeError::NoSlots)?;
         let part = |what, file: io::Result<std::fs::File>| {
             Ok(UpgradePart {
-                what,
+                name: what,
                 file: file.map_err(write_error(what))?.into(),
                 hasher: Sha256::new(),
                 is_complete: false,
             })
         };
-        let kernel = std::fs::File::create(entries.esp.join(slot.kernel()));
+        let kernel = std::fs::File::create(entries.esp.join(slot.kernel_path()));
         Ok(Upgrade {
             kernel: part("kernel", kernel)?,
             root: part("root", std::fs::File::options().write(true).open(device))?,
@@ -96,7 +97,7 @@ impl Upgrade {
             .into_iter()
             .find(|p| !p.is_complete)
         {
-            return Err(UpgradeError::Corrupt(part.what));
+            return Err(UpgradeError::Corrupt(part.name));
         }
         self.entries
             .schedule_trial()
@@ -114,7 +115,7 @@ impl UpgradePart {
     /// The chunk cannot be written, or the checksum does not match.
     pub async fn write(&mut self, chunk: &[u8], sha256: &[u8]) -> Result<(), UpgradeError> {
         let failed = |source| UpgradeError::Write {
-            what: self.what,
+            what: self.name,
             source,
         };
         self.file.write_all(chunk).await.map_err(failed)?;
@@ -123,7 +124,7 @@ impl UpgradePart {
             self.file.flush().await.map_err(failed)?;
             self.file.sync_all().await.map_err(failed)?;
             if self.hasher.finalize_reset().as_slice() != sha256 {
-                return Err(UpgradeError::Corrupt(self.what));
+                return Err(UpgradeError::Corrupt(self.name));
             }
             self.is_complete = true;
         }
@@ -139,7 +140,7 @@ mod tests {
     async fn a_part_is_complete_when_its_checksum_matches() {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let part = || UpgradePart {
-            what: "root",
+            name: "root",
             file: file.reopen().expect("there").into(),
             hasher: Sha256::new(),
             is_complete: false,

@@ -14,7 +14,7 @@ use super::LinkStatuses;
 const RESOLV_CONF: &str = "/run/resolv.conf";
 
 /// Rewrites `resolv.conf` whenever the status of the links changes.
-pub(super) fn maintain(
+pub(super) fn keep_updated(
     config: NetworkConfig,
     mut status: watch::Receiver<LinkStatuses>,
     tasks: &Tasks,
@@ -38,14 +38,17 @@ pub(super) fn maintain(
 
 fn render(config: &NetworkConfig, links: &LinkStatuses) -> String {
     let mut seen = BTreeSet::new();
-    let dhcp_servers = links.values().flat_map(|g| &g.dns);
+    let dhcp_servers = links.values().flat_map(|link| &link.dns);
     let servers: Vec<&IpAddr> = if config.nameservers.is_empty() {
         dhcp_servers.filter(|a| seen.insert(**a)).collect()
     } else {
         config.nameservers.iter().collect()
     };
     let domains: Vec<&str> = if config.search_domains.is_empty() {
-        links.values().filter_map(|g| g.domain.as_deref()).collect()
+        links
+            .values()
+            .filter_map(|link| link.domain.as_deref())
+            .collect()
     } else {
         config.search_domains.iter().map(String::as_str).collect()
     };

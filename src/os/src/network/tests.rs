@@ -5,7 +5,7 @@ use kontiki_machine::config::RouteConfig;
 
 use super::*;
 
-fn present() -> Vec<PresentLink> {
+fn present_links() -> Vec<PresentLink> {
     vec![
         ("eth0".into(), Mac([2, 0, 0, 0, 0, 1])),
         ("eth1".into(), Mac([2, 0, 0, 0, 0, 0xab])),
@@ -15,7 +15,7 @@ fn present() -> Vec<PresentLink> {
 #[test]
 fn links_are_matched_by_name_and_mac_address() {
     let mut config = NetworkConfig::default();
-    let match_links = |c: &NetworkConfig| match_links(c, &present());
+    let match_links = |c: &NetworkConfig| match_links(c, &present_links());
     let names = |c: &NetworkConfig| -> Vec<String> {
         let links = match_links(c).expect("all links exist");
         links.into_iter().map(|((name, _), _)| name).collect()
@@ -43,12 +43,12 @@ async fn static_addresses_and_routes_are_set() {
     let (status, receiver) = watch::channel(LinkStatuses::new());
     let manager = LinkManager {
         link: "eth0".into(),
-        metric: METRIC_FIRST,
+        metric: FIRST_LINK_METRIC,
         mtu_bytes: None,
         links: host.links.clone(),
         status: Arc::new(status),
     };
-    let wanted = LinkConfig {
+    let link_config = LinkConfig {
         addresses: vec!["192.0.2.10/24".parse().expect("an address")],
         routes: vec![
             RouteConfig {
@@ -64,8 +64,8 @@ async fn static_addresses_and_routes_are_set() {
         ],
         ..LinkConfig::default()
     };
-    manager.apply_static(&wanted).await.expect("set");
-    assert_eq!(receiver.borrow()["eth0"].addresses, wanted.addresses);
+    manager.apply_static(&link_config).await.expect("set");
+    assert_eq!(receiver.borrow()["eth0"].addresses, link_config.addresses);
     let routes = host
         .links
         .routes(kontiki_base::IpFamily::V4)
@@ -75,7 +75,7 @@ async fn static_addresses_and_routes_are_set() {
         .iter()
         .map(|r| (r.destination.prefix_len(), r.metric, r.onlink))
         .collect();
-    assert_eq!(found, [(0, METRIC_FIRST, false), (24, 7, true)]);
+    assert_eq!(found, [(0, FIRST_LINK_METRIC, false), (24, 7, true)]);
 }
 
 #[tokio::test]
@@ -88,7 +88,7 @@ async fn the_mtu_of_the_config_takes_precedence_over_a_lease() {
     for (mtu_bytes, want) in [(None, 9000), (Some(1400), 1400)] {
         let manager = LinkManager {
             link: "eth0".into(),
-            metric: METRIC_FIRST,
+            metric: FIRST_LINK_METRIC,
             mtu_bytes,
             links: host.links.clone(),
             status: Arc::new(watch::Sender::new(LinkStatuses::new())),

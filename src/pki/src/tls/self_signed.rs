@@ -17,8 +17,8 @@ use crate::Error;
 /// certificates.
 #[derive(Debug)]
 pub(crate) struct SelfSignedVerifier {
-    issued: Arc<WebPkiServerVerifier>,
-    trusted: Vec<CertificateDer<'static>>,
+    chain_verifier: Arc<WebPkiServerVerifier>,
+    trust_anchors: Vec<CertificateDer<'static>>,
 }
 
 impl SelfSignedVerifier {
@@ -29,11 +29,11 @@ impl SelfSignedVerifier {
         let roots = Arc::new(roots(ca_pem)?);
         let issued = WebPkiServerVerifier::builder_with_provider(roots, provider).build();
         Ok(SelfSignedVerifier {
-            issued: issued.map_err(|e| Error::Parse {
+            chain_verifier: issued.map_err(|e| Error::Parse {
                 what: "CA",
                 why: e.to_string(),
             })?,
-            trusted: certificates(ca_pem)?,
+            trust_anchors: certificates(ca_pem)?,
         })
     }
 }
@@ -64,11 +64,16 @@ impl ServerCertVerifier for SelfSignedVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.trusted.iter().any(|c| c == end_entity) {
+        if self.trust_anchors.iter().any(|c| c == end_entity) {
             return verify_trusted(end_entity, server_name, now);
         }
-        self.issued
-            .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
+        self.chain_verifier.verify_server_cert(
+            end_entity,
+            intermediates,
+            server_name,
+            ocsp_response,
+            now,
+        )
     }
 
     fn verify_tls12_signature(
@@ -77,7 +82,8 @@ impl ServerCertVerifier for SelfSignedVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.issued.verify_tls12_signature(message, cert, dss)
+        self.chain_verifier
+            .verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -86,11 +92,12 @@ impl ServerCertVerifier for SelfSignedVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.issued.verify_tls13_signature(message, cert, dss)
+        self.chain_verifier
+            .verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.issued.supported_verify_schemes()
+        self.chain_verifier.supported_verify_schemes()
     }
 }
 
@@ -113,11 +120,11 @@ mod tests {
             let verified = verifier.verify_server_cert(certificate.der(), &[], &name, &[], now);
             verified.is_ok()
         };
-        let (own, now) = (certificate.pem(), UnixTime::now());
-        assert!(accepts(&own, "a.b.svc", now));
-        assert!(!accepts(&own, "c.b.svc", now));
+        let (self_signed_pem, now) = (certificate.pem(), UnixTime::now());
+        assert!(accepts(&self_signed_pem, "a.b.svc", now));
+        assert!(!accepts(&self_signed_pem, "c.b.svc", now));
         let long_ago = UnixTime::since_unix_epoch(std::time::Duration::ZERO);
-        assert!(!accepts(&own, "a.b.svc", long_ago));
+        assert!(!accepts(&self_signed_pem, "a.b.svc", long_ago));
         assert!(!accepts(other.cert_pem(), "a.b.svc", now));
     }
 }

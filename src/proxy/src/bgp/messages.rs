@@ -34,7 +34,7 @@ pub(super) struct LocalSpeaker {
 
 /// The parameters of an established session.
 #[derive(Debug)]
-pub(super) struct SessionTerms {
+pub(super) struct SessionParameters {
     /// `None` if the router wants no keepalives.
     pub(super) hold_time: Option<Duration>,
     /// The node's address in the session. Only routes of its family are announced.
@@ -78,7 +78,7 @@ pub(super) fn negotiate(
     peer: BgpPeer,
     next_hop: IpAddr,
     open: &OpenMessage,
-) -> Result<SessionTerms, NotificationMessage> {
+) -> Result<SessionParameters, NotificationMessage> {
     let has_capability = |matches: fn(&Capability) -> bool| open.capabilities.iter().any(matches);
     // A router that names no family has IPv4.
     let has_family = open.capabilities.contains(&unicast(next_hop.family()))
@@ -99,7 +99,7 @@ pub(super) fn negotiate(
         open_subcode::UNSUPPORTED_CAPABILITY
     } else {
         let seconds = open.hold_time.min(HOLD_TIME_SECONDS);
-        return Ok(SessionTerms {
+        return Ok(SessionParameters {
             hold_time: (seconds > 0).then(|| Duration::from_secs(seconds.into())),
             next_hop,
             external_asn: (!is_internal).then_some(local.asn),
@@ -146,7 +146,7 @@ fn update(
     ))
 }
 
-impl SessionTerms {
+impl SessionParameters {
     /// A third of the hold time.
     pub(super) fn keepalive_interval(&self) -> Duration {
         self.hold_time
@@ -235,13 +235,13 @@ mod tests {
 
     #[test]
     fn many_routes_are_split_into_messages_of_valid_size() {
-        let terms = SessionTerms {
+        let terms = SessionParameters {
             hold_time: None,
             next_hop: "2001:db8::1".parse().expect("valid"),
             external_asn: Some(64512),
         };
         let addresses: BTreeSet<IpAddr> = (1..=1000)
-            .flat_map(|n| IpFamily::ALL.map(|family| family.address(n)))
+            .flat_map(|n| IpFamily::ALL.map(|family| family.address_from_integer(n)))
             .collect();
         let none = BTreeSet::new();
         for updates in [

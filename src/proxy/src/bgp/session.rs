@@ -30,7 +30,7 @@ pub(super) enum SessionError {
     #[error("the connection to the router has failed")]
     Io(#[from] io::Error),
     #[error("the router reports: {}", description(.0.code, .0.subcode))]
-    Notified(NotificationMessage),
+    NotificationReceived(NotificationMessage),
     #[error("this node refuses the router: {}", description(.0.code, .0.subcode))]
     Refused(NotificationMessage),
 }
@@ -61,7 +61,9 @@ impl Connection {
             {
                 let mut bytes = self.buffer.split_to(length).freeze();
                 return match decode_message(&mut bytes, MAX_MESSAGE_LEN).map_err(malformed)? {
-                    Message::Notification(reason) => Err(SessionError::Notified(reason)),
+                    Message::Notification(reason) => {
+                        Err(SessionError::NotificationReceived(reason))
+                    }
                     message => Ok(message),
                 };
             }
@@ -118,7 +120,8 @@ async fn announce(
     else {
         return Err(refused(NotificationCode::FsmError));
     };
-    let terms = messages::negotiate(local, peer, next_hop, &open).map_err(SessionError::Refused)?;
+    let parameters =
+        messages::negotiate(local, peer, next_hop, &open).map_err(SessionError::Refused)?;
     connection.send(&Message::Keepalive).await?;
     if timeout(STEP_TIMEOUT, connection.receive())
         .await
@@ -130,16 +133,16 @@ async fn announce(
     tracing::info!(peer = %peer.address, "a BGP session is established");
 
     let (mut announced, mut received_at) = (BTreeSet::new(), Instant::now());
-    let mut keepalives = tokio::time::interval(terms.keepalive_interval());
+    let mut keepalives = tokio::time::interval(parameters.keepalive_interval());
     addresses.mark_changed();
     loop {
         tokio::select! {
             // After a long write, the waiting messages of the router count before the hold time is checked.
             biased;
-            _ = keepalives.tick(), if terms.hold_time.is_some() => connection.send(&Message::Keepalive).await?,
+            _ = keepalives.tick(), if parameters.hold_time.is_some() => connection.send(&Message::Keepalive).await?,
             Ok(()) = addresses.changed() => {
                 let desired = addresses.borrow_and_update().clone();
-                for update in terms.updates(&announced, &desired) {
+                for update in parameters.updates(&announced, &desired) {
                     connection.send(&update).await?;
                 }
                 announced = desired;
@@ -150,7 +153,7 @@ async fn announce(
                 }
                 received_at = Instant::now();
             }
-            () = tokio::time::sleep_until(received_at + terms.hold_time.unwrap_or_default()), if terms.hold_time.is_some() => {
+            () = tokio::time::sleep_until(received_at + parameters.hold_time.unwrap_or_default()), if parameters.hold_time.is_some() => {
                 return Err(refused(NotificationCode::HoldTimerExpired));
             }
         }
@@ -169,7 +172,7 @@ mod tests {
     };
 
     /// Runs a session with a router that sends these bytes and nothing else. Returns the NOTIFICATION that the router receives.
-    async fn refusal_of(bytes: &[u8]) -> (NotificationCode, u8) {
+    async fn notification_for(bytes: &[u8]) -> (NotificationCode, u8) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let peer = BgpPeer {
             address: listener.local_addr().expect("bound"),
@@ -185,7 +188,9 @@ mod tests {
             loop {
                 match connection.receive().await {
                     Ok(_) => {}
-                    Err(SessionError::Notified(reason)) => return (reason.code, reason.subcode),
+                    Err(SessionError::NotificationReceived(reason)) => {
+                        return (reason.code, reason.subcode);
+                    }
                     Err(error) => panic!("{error}"),
                 }
             }
@@ -210,24 +215,24 @@ mod tests {
     async fn a_faulty_router_is_sent_the_reason_for_the_end_of_the_session() {
         let keepalive = encode_message(&Message::Keepalive).expect("valid");
         assert_eq!(
-            refusal_of(&[7; 64]).await,
+            notification_for(&[7; 64]).await,
             (NotificationCode::MessageHeader, 1)
         );
         assert_eq!(
-            refusal_of(&keepalive).await,
+            notification_for(&keepalive).await,
             (NotificationCode::FsmError, 0)
         );
         assert_eq!(
-            refusal_of(&open(64999, 90)).await,
+            notification_for(&open(64999, 90)).await,
             (NotificationCode::OpenMessage, 2)
         );
         assert_eq!(
-            refusal_of(&open(64513, 1)).await,
+            notification_for(&open(64513, 1)).await,
             (NotificationCode::OpenMessage, 6)
         );
         let then_silence = [open(64513, 3), keepalive].concat();
         assert_eq!(
-            refusal_of(&then_silence).await,
+            notification_for(&then_silence).await,
             (NotificationCode::HoldTimerExpired, 0)
         );
     }

@@ -26,7 +26,7 @@ pub(super) struct CurrentService {
 }
 
 /// The key of the virtual service; `None` for node ports, which do not have one.
-pub(super) fn key(frontend: &Frontend) -> Option<ServiceKey> {
+pub(super) fn service_key(frontend: &Frontend) -> Option<ServiceKey> {
     let address = SocketAddr::from((frontend.address?, frontend.port));
     let protocol = match frontend.protocol {
         Protocol::Tcp => ipvs_rs::Protocol::Tcp,
@@ -75,7 +75,7 @@ pub(super) struct ServiceUpdate {
 
 /// Computes the update. Removed destinations get weight 0 until their connections have closed, and the virtual service is removed after
 /// them. UDP destinations are removed at once.
-pub(super) fn update(
+pub(super) fn plan_update(
     key: ServiceKey,
     desired: Option<&DesiredService>,
     current: Option<&CurrentService>,
@@ -89,17 +89,17 @@ pub(super) fn update(
         }
     );
     if let Some(desired) = desired
-        && current.map(|f| &f.service) != Some(&desired.service)
+        && current.map(|service_state| &service_state.service) != Some(&desired.service)
     {
         let service = desired.service.clone();
         out.commands.push(Command::SetService(service));
     }
-    let destinations = current.map_or(&[][..], |f| &f.destinations);
+    let destinations = current.map_or(&[][..], |service_state| &service_state.destinations);
     let existing: BTreeMap<SocketAddr, &DestinationEntry> = destinations
         .iter()
         .map(|d| (d.destination.address, d))
         .collect();
-    let endpoints = desired.map_or(&[][..], |w| &w.endpoints);
+    let endpoints = desired.map_or(&[][..], |desired_state| &desired_state.endpoints);
     for address in endpoints {
         let destination = Destination::new(*address);
         if existing.get(address).map(|d| d.destination) != Some(destination) {
@@ -146,7 +146,7 @@ mod tests {
             protocol,
             port: 80,
         };
-        key(&frontend).expect("it has an address")
+        service_key(&frontend).expect("it has an address")
     }
 
     fn address(last: u8) -> SocketAddr {
@@ -186,7 +186,7 @@ mod tests {
             let to = Destination::new(address(last));
             Command::SetDestination(key, Destination { weight, ..to })
         };
-        let first = update(
+        let first = plan_update(
             key,
             Some(&desired),
             Some(&current_service(key, &[(1, 1, 3)])),
@@ -194,30 +194,33 @@ mod tests {
         assert_eq!(first.commands, [weight(2, 1), weight(1, 0)]);
         assert!(first.is_draining);
         let busy = current_service(key, &[(1, 0, 3), (2, 1, 0)]);
-        let waits = update(key, Some(&desired), Some(&busy));
-        assert_eq!((waits.commands.len(), waits.is_draining), (0, true));
+        let while_busy = plan_update(key, Some(&desired), Some(&busy));
+        assert_eq!(
+            (while_busy.commands.len(), while_busy.is_draining),
+            (0, true)
+        );
         let idle = current_service(key, &[(1, 0, 0), (2, 1, 0)]);
-        let last = update(key, Some(&desired), Some(&idle));
+        let last = plan_update(key, Some(&desired), Some(&idle));
         assert_eq!(last.commands, [Command::RemoveDestination(key, address(1))]);
         assert!(!last.is_draining);
-        let back = update(key, Some(&desired_service(key, &[1, 2])), Some(&busy));
-        assert_eq!(back.commands, [weight(1, 1)], "it was added again");
+        let readded = plan_update(key, Some(&desired_service(key, &[1, 2])), Some(&busy));
+        assert_eq!(readded.commands, [weight(1, 1)], "it was added again");
     }
 
     #[test]
     fn removed_services_are_drained_first() {
         let key = frontend(Protocol::Tcp);
-        let first = update(key, None, Some(&current_service(key, &[(1, 1, 1)])));
+        let first = plan_update(key, None, Some(&current_service(key, &[(1, 1, 1)])));
         assert_eq!((first.commands.len(), first.is_draining), (1, true));
-        let idle = update(key, None, Some(&current_service(key, &[(1, 0, 0)])));
+        let idle = plan_update(key, None, Some(&current_service(key, &[(1, 0, 0)])));
         assert_eq!(idle.commands, [Command::RemoveService(key)]);
-        assert_eq!(update(key, None, None), ServiceUpdate::default());
+        assert_eq!(plan_update(key, None, None), ServiceUpdate::default());
     }
 
     #[test]
     fn udp_endpoints_are_removed_at_once() {
         let key = frontend(Protocol::Udp);
-        let removal = update(
+        let removal = plan_update(
             key,
             Some(&desired_service(key, &[])),
             Some(&current_service(key, &[(1, 1, 9)])),
@@ -226,7 +229,7 @@ mod tests {
             removal.commands,
             [Command::RemoveDestination(key, address(1))]
         );
-        let removal = update(key, None, Some(&current_service(key, &[(1, 1, 9)])));
+        let removal = plan_update(key, None, Some(&current_service(key, &[(1, 1, 9)])));
         assert_eq!(removal.commands, [Command::RemoveService(key)]);
     }
 }

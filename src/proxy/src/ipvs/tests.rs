@@ -8,13 +8,13 @@ use super::*;
 use crate::nftables::NftablesConfig;
 use crate::plan::{Endpoint, Frontend, Protocol, ServiceName, Target};
 
-fn cidr() -> IpNet {
+fn service_cidr() -> IpNet {
     "10.96.0.0/12".parse().expect("valid")
 }
 
 async fn backend(kernel: &Kernel, nft: &Arc<FakeNft>) -> IpvsBackend {
     let config = NftablesConfig {
-        service_cidr: cidr(),
+        service_cidr: service_cidr(),
         cluster_cidr: Some("10.244.0.0/16".parse().expect("valid")),
         local_vips: Vec::new(),
         host_ports: Vec::new(),
@@ -23,13 +23,23 @@ async fn backend(kernel: &Kernel, nft: &Arc<FakeNft>) -> IpvsBackend {
     };
     let ipvs = kernel.connect().await.expect("it has IPVS");
     let nftables = NftablesBackend::new(config, nft.clone());
-    let mut backend = IpvsBackend::new(ipvs, Arc::new(FakeSysctls::default()), nftables, cidr());
+    let mut backend = IpvsBackend::new(
+        ipvs,
+        Arc::new(FakeSysctls::default()),
+        nftables,
+        service_cidr(),
+    );
     backend.prepare().await.expect("works");
     backend
 }
 
 /// Sets a Service with this cluster IP and these endpoints.
-fn set(plan: &mut ProxyPlan, name: &str, ip: [u8; 4], endpoints: &[[u8; 4]]) -> RouteChanges {
+fn set_service(
+    plan: &mut ProxyPlan,
+    name: &str,
+    ip: [u8; 4],
+    endpoints: &[[u8; 4]],
+) -> RouteChanges {
     let service = Arc::new(ServiceName {
         namespace: "default".into(),
         name: name.into(),
@@ -54,7 +64,7 @@ fn set(plan: &mut ProxyPlan, name: &str, ip: [u8; 4], endpoints: &[[u8; 4]]) -> 
         vec![(frontend, Arc::new(route))]
     };
     let mut changes = RouteChanges::new();
-    plan.set(&service, 0, routes, &mut changes);
+    plan.set_routes(&service, 0, routes, &mut changes);
     changes
 }
 
@@ -91,11 +101,11 @@ async fn virtual_services_outside_of_the_service_range_are_kept() {
     let before = virtual_services(&kernel).await;
 
     let mut plan = ProxyPlan::default();
-    set(&mut plan, "a", [10, 96, 0, 20], &[[10, 244, 0, 1]]);
+    set_service(&mut plan, "a", [10, 96, 0, 20], &[[10, 244, 0, 1]]);
     let mut first = backend(&kernel, &nft).await;
     first.replace(&plan, &BTreeSet::new()).await.expect("works");
     assert_eq!(virtual_services(&kernel).await.len(), 2);
-    set(&mut plan, "a", [10, 96, 0, 20], &[]);
+    set_service(&mut plan, "a", [10, 96, 0, 20], &[]);
     let mut next = backend(&kernel, &nft).await;
     next.replace(&plan, &BTreeSet::new()).await.expect("works");
     assert!(next.is_draining());
@@ -108,7 +118,7 @@ async fn virtual_services_outside_of_the_service_range_are_kept() {
 async fn a_restart_does_not_change_current_services() {
     let (kernel, nft) = (Kernel::default(), Arc::new(FakeNft::default()));
     let mut plan = ProxyPlan::default();
-    set(
+    set_service(
         &mut plan,
         "a",
         [10, 96, 0, 20],
@@ -117,16 +127,16 @@ async fn a_restart_does_not_change_current_services() {
     let mut first = backend(&kernel, &nft).await;
     first.replace(&plan, &BTreeSet::new()).await.expect("works");
     let mut next = backend(&kernel, &nft).await;
-    let before = kernel.changes();
+    let before = kernel.change_count();
     next.replace(&plan, &BTreeSet::new()).await.expect("works");
-    assert_eq!(kernel.changes(), before);
-    let changes = set(
+    assert_eq!(kernel.change_count(), before);
+    let changes = set_service(
         &mut plan,
         "a",
         [10, 96, 0, 20],
         &[[10, 244, 0, 2], [10, 244, 0, 3]],
     );
-    next.change(&changes).await.expect("works");
+    next.apply_changes(&changes).await.expect("works");
     let services = virtual_services(&kernel).await.join("\n");
     for part in ["10.244.0.1=0", "10.244.0.2=1", "10.244.0.3=1"] {
         assert!(services.contains(part), "{services}");
@@ -141,12 +151,12 @@ async fn a_changed_endpoint_is_a_single_message() {
         .flat_map(|a| (0..250).map(move |b| [10, 244, a, b]))
         .collect();
     let mut plan = ProxyPlan::default();
-    set(&mut plan, "a", [10, 96, 0, 20], &all);
+    set_service(&mut plan, "a", [10, 96, 0, 20], &all);
     let mut backend = backend(&kernel, &nft).await;
     let programmed = backend.replace(&plan, &BTreeSet::new()).await;
     programmed.expect("works");
-    let before = kernel.changes();
-    let changes = set(&mut plan, "a", [10, 96, 0, 20], &all[1..]);
-    backend.change(&changes).await.expect("works");
-    assert_eq!(kernel.changes() - before, 1);
+    let before = kernel.change_count();
+    let changes = set_service(&mut plan, "a", [10, 96, 0, 20], &all[1..]);
+    backend.apply_changes(&changes).await.expect("works");
+    assert_eq!(kernel.change_count() - before, 1);
 }

@@ -27,8 +27,10 @@ fn identifier(text: &str) -> String {
 /// The name of the first chain for packets to a frontend.
 pub(super) fn chain_name(frontend: &Frontend, clients: ClientScope) -> String {
     match clients {
-        ClientScope::Outside => identifier(&format!("sticky-outside-{frontend}")),
-        ClientScope::Cluster | ClientScope::External => identifier(&format!("sticky-{frontend}")),
+        ClientScope::OutsideUnmasqueraded => identifier(&format!("sticky-outside-{frontend}")),
+        ClientScope::AllMasqueradeNonPods | ClientScope::AllMasqueraded => {
+            identifier(&format!("sticky-{frontend}"))
+        }
     }
 }
 
@@ -46,14 +48,14 @@ pub(super) fn rules(
     let external_target = route
         .external_target
         .as_ref()
-        .map(|t| (t, ClientScope::Outside));
+        .map(|t| (t, ClientScope::OutsideUnmasqueraded));
     for (target, clients) in [(&route.target, route.masquerade.into())]
         .into_iter()
         .chain(external_target)
     {
         if let Target::Endpoints(endpoints) = target {
-            let rules = clients.mark(config).into_iter();
-            let rules = rules.chain(choose_endpoint(
+            let rules = clients.masquerade_mark_rule(config).into_iter();
+            let rules = rules.chain(endpoint_selection_rules(
                 config, frontend, endpoints, seconds, &mut out,
             ));
             let rules = rules.collect();
@@ -63,7 +65,7 @@ pub(super) fn rules(
     out
 }
 
-fn choose_endpoint(
+fn endpoint_selection_rules(
     config: &NftablesConfig,
     frontend: &Frontend,
     endpoints: &[Endpoint],
@@ -71,7 +73,7 @@ fn choose_endpoint(
     out: &mut AffinityRules,
 ) -> Vec<String> {
     let protocol = frontend.protocol.name();
-    let (ip, address) = (config.ip(), nft::address_type(config.family()));
+    let (ip, address) = (config.nft_family(), nft::address_type(config.family()));
     let mut rules = Vec::new();
     let mut verdicts = Vec::new();
     for (i, endpoint) in endpoints.iter().enumerate() {

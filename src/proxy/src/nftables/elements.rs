@@ -6,16 +6,18 @@ use kontiki_host::nft::elements::{Element, Field, Value};
 
 use super::NftablesConfig;
 use super::affinity::chain_name;
-use super::base::{
+use super::endpoint_chain::{
+    ClientScope, EndpointChain, OUTSIDE_ENDPOINT_OFFSET, hashes_source_address,
+};
+use super::static_rules::{
     self, ALLOWED_SOURCES, IPVS_CHAIN, IPVS_SERVICES, NODE_PORTS, OUTSIDE_IPS, OUTSIDE_NODE_PORTS,
     REFUSED_IPS, REFUSED_NODE_PORTS, SERVICE_IPS, SOURCE_RESTRICTED_IPS,
 };
-use super::endpoint_chain::{ClientScope, EndpointChain, OUTSIDE_OFFSET, by_source};
 use crate::plan::{Frontend, ServiceRoute, Target};
 
 /// The elements of a frontend in the sets and maps of the static part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Elements {
+pub(super) struct FrontendElements {
     pub(super) all: BTreeSet<Element>,
     /// The endpoint chains that the elements refer to.
     pub(super) endpoint_chains: Vec<EndpointChain>,
@@ -31,12 +33,12 @@ fn key(frontend: &Frontend) -> Vec<Field> {
 }
 
 /// Computes the elements of a frontend.
-pub(super) fn elements(
+pub(super) fn frontend_elements(
     config: &NftablesConfig,
     frontend: &Frontend,
     route: &ServiceRoute,
-) -> Elements {
-    let mut out = Elements::default();
+) -> FrontendElements {
+    let mut out = FrontendElements::default();
     if config.uses_ipvs(route) {
         let chain = Value::Goto(IPVS_CHAIN.to_owned());
         out.add(SERVICE_IPS, key(frontend), chain);
@@ -62,7 +64,7 @@ pub(super) fn elements(
             frontend,
             route,
             external_target,
-            ClientScope::Outside,
+            ClientScope::OutsideUnmasqueraded,
             set,
             &mut out,
         );
@@ -78,9 +80,9 @@ pub(super) fn elements(
         };
         out.add(set, key(frontend), Value::None);
     }
-    if !route.sources.is_empty() && !is_node_port {
+    if !route.source_ranges.is_empty() && !is_node_port {
         out.add(SOURCE_RESTRICTED_IPS, key(frontend), Value::None);
-        for range in &route.sources {
+        for range in &route.source_ranges {
             let mut key = key(frontend);
             key.push(Field::Range(*range));
             out.add(ALLOWED_SOURCES, key, Value::None);
@@ -96,7 +98,7 @@ fn add_target(
     target: &Target,
     clients: ClientScope,
     set: &'static str,
-    out: &mut Elements,
+    out: &mut FrontendElements,
 ) {
     let endpoints = match target {
         Target::Endpoints(endpoints) => endpoints,
@@ -112,20 +114,20 @@ fn add_target(
     let endpoint_chain = EndpointChain {
         clients,
         protocol: frontend.protocol,
-        by_source: by_source(route.scheduler),
+        hashes_source: hashes_source_address(route.scheduler),
         is_node_port,
-        count: endpoints.len(),
+        endpoint_count: endpoints.len(),
     };
     out.add(set, key(frontend), Value::Goto(endpoint_chain.to_string()));
     out.endpoint_chains.push(endpoint_chain);
     let first = match clients {
-        ClientScope::Outside => OUTSIDE_OFFSET,
-        ClientScope::Cluster | ClientScope::External => 0,
+        ClientScope::OutsideUnmasqueraded => OUTSIDE_ENDPOINT_OFFSET,
+        ClientScope::AllMasqueradeNonPods | ClientScope::AllMasqueraded => 0,
     };
     let set = if is_node_port {
-        base::node_port_endpoints(frontend.protocol)
+        static_rules::node_port_endpoints_map_name(frontend.protocol)
     } else {
-        base::endpoints(frontend.protocol)
+        static_rules::endpoints_map_name(frontend.protocol)
     };
     for (number, e) in (first..).zip(endpoints.iter()) {
         let address = frontend.address.map(Field::Ip);
@@ -136,7 +138,7 @@ fn add_target(
     }
 }
 
-impl Elements {
+impl FrontendElements {
     fn add(&mut self, set: &'static str, key: Vec<Field>, value: Value) {
         let set = set.into();
         self.all.insert(Element { set, key, value });

@@ -4,11 +4,13 @@
 use std::fmt;
 
 use super::NftablesConfig;
-use super::base::{MARK_CHAIN, endpoints, node_port_endpoints};
+use super::static_rules::{
+    MARK_MASQUERADE_CHAIN, endpoints_map_name, node_port_endpoints_map_name,
+};
 use crate::plan::{Masquerade, Protocol, Scheduler};
 
-/// The first endpoint number for [`ClientScope::Outside`]. The numbers for other clients begin at 0.
-pub(super) const OUTSIDE_OFFSET: u32 = 1 << 16;
+/// The first endpoint number for [`ClientScope::OutsideUnmasqueraded`]. The numbers for other clients begin at 0.
+pub(super) const OUTSIDE_ENDPOINT_OFFSET: u32 = 1 << 16;
 /// A constant seed, so that all nodes choose the same endpoint, also after a restart.
 const HASH_SEED: &str = "0x1";
 
@@ -16,31 +18,32 @@ const HASH_SEED: &str = "0x1";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum ClientScope {
     /// All clients; clients outside the pod range are masqueraded.
-    Cluster,
+    AllMasqueradeNonPods,
     /// All clients; all are masqueraded.
-    External,
+    AllMasqueraded,
     /// Clients outside of the cluster that connect to local endpoints; they are not masqueraded.
-    Outside,
+    OutsideUnmasqueraded,
 }
 
 impl From<Masquerade> for ClientScope {
     fn from(masquerade: Masquerade) -> Self {
         match masquerade {
-            Masquerade::External => ClientScope::Cluster,
-            Masquerade::All => ClientScope::External,
+            Masquerade::NonPodClients => ClientScope::AllMasqueradeNonPods,
+            Masquerade::All => ClientScope::AllMasqueraded,
         }
     }
 }
 
 impl ClientScope {
     /// The rule that marks packets for masquerading, if any.
-    pub(super) fn mark(self, config: &NftablesConfig) -> Option<String> {
+    pub(super) fn masquerade_mark_rule(self, config: &NftablesConfig) -> Option<String> {
         match (self, config.cluster_cidr) {
-            (ClientScope::Outside, _) => None,
-            (ClientScope::Cluster, Some(pods)) => {
-                Some(format!("{} saddr != {pods} jump {MARK_CHAIN}", config.ip()))
-            }
-            _ => Some(format!("jump {MARK_CHAIN}")),
+            (ClientScope::OutsideUnmasqueraded, _) => None,
+            (ClientScope::AllMasqueradeNonPods, Some(pods)) => Some(format!(
+                "{} saddr != {pods} jump {MARK_MASQUERADE_CHAIN}",
+                config.nft_family()
+            )),
+            _ => Some(format!("jump {MARK_MASQUERADE_CHAIN}")),
         }
     }
 }
@@ -51,9 +54,9 @@ pub(super) struct EndpointChain {
     pub(super) clients: ClientScope,
     pub(super) protocol: Protocol,
     /// Whether the choice depends on the source address, instead of being random.
-    pub(super) by_source: bool,
+    pub(super) hashes_source: bool,
     pub(super) is_node_port: bool,
-    pub(super) count: usize,
+    pub(super) endpoint_count: usize,
 }
 
 /// The name of the chain, as in `cluster-tcp-random-2` or `node-external-udp-hash-3`.
@@ -61,37 +64,54 @@ impl fmt::Display for EndpointChain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let node = if self.is_node_port { "node-" } else { "" };
         let clients = match self.clients {
-            ClientScope::Cluster => "cluster",
-            ClientScope::External => "external",
-            ClientScope::Outside => "outside",
+            ClientScope::AllMasqueradeNonPods => "cluster",
+            ClientScope::AllMasqueraded => "external",
+            ClientScope::OutsideUnmasqueraded => "outside",
         };
-        let method = if self.by_source { "hash" } else { "random" };
+        let method = if self.hashes_source { "hash" } else { "random" };
         let protocol = self.protocol.name();
-        write!(f, "{node}{clients}-{protocol}-{method}-{}", self.count)
+        write!(
+            f,
+            "{node}{clients}-{protocol}-{method}-{}",
+            self.endpoint_count
+        )
     }
 }
 
 impl EndpointChain {
     pub(super) fn rules(&self, config: &NftablesConfig) -> Vec<String> {
-        let (ip, port) = (config.ip(), format!("{} dport", self.protocol.name()));
+        let (ip, port) = (
+            config.nft_family(),
+            format!("{} dport", self.protocol.name()),
+        );
         let (key, map) = if self.is_node_port {
-            (port, node_port_endpoints(self.protocol))
+            (port, node_port_endpoints_map_name(self.protocol))
         } else {
-            (format!("{ip} daddr . {port}"), endpoints(self.protocol))
+            (
+                format!("{ip} daddr . {port}"),
+                endpoints_map_name(self.protocol),
+            )
         };
         let offset = match self.clients {
-            ClientScope::Outside => format!(" offset {OUTSIDE_OFFSET}"),
-            ClientScope::Cluster | ClientScope::External => String::new(),
+            ClientScope::OutsideUnmasqueraded => format!(" offset {OUTSIDE_ENDPOINT_OFFSET}"),
+            ClientScope::AllMasqueradeNonPods | ClientScope::AllMasqueraded => String::new(),
         };
         let dnat = |number: String| format!("dnat to {key} . {number}{offset} map @{map}");
-        let number = if self.by_source {
-            format!("jhash {ip} saddr mod {} seed {HASH_SEED}", self.count)
+        let number = if self.hashes_source {
+            format!(
+                "jhash {ip} saddr mod {} seed {HASH_SEED}",
+                self.endpoint_count
+            )
         } else {
-            format!("numgen random mod {}", self.count)
+            format!("numgen random mod {}", self.endpoint_count)
         };
-        let mut rules: Vec<String> = self.clients.mark(config).into_iter().collect();
+        let mut rules: Vec<String> = self
+            .clients
+            .masquerade_mark_rule(config)
+            .into_iter()
+            .collect();
         rules.push(dnat(number));
-        if self.count > 1 {
+        if self.endpoint_count > 1 {
             // A fallback: while the number of endpoints shrinks, a packet can get the number of a removed endpoint.
             rules.push(dnat("numgen random mod 1".to_owned()));
         }
@@ -101,11 +121,11 @@ impl EndpointChain {
 
 /// Whether the scheduler chooses by the source address. Other schedulers of IPVS need the number of connections, or are equivalent to a random
 /// choice.
-pub(super) fn by_source(scheduler: Scheduler) -> bool {
+pub(super) fn hashes_source_address(scheduler: Scheduler) -> bool {
     matches!(scheduler, Scheduler::Sh | Scheduler::Mh)
 }
 
 /// Whether the backend implements the scheduler.
 pub(super) fn supports(scheduler: Scheduler) -> bool {
-    by_source(scheduler) || scheduler == Scheduler::Default
+    hashes_source_address(scheduler) || scheduler == Scheduler::Default
 }

@@ -23,22 +23,22 @@ fn config() -> NftablesConfig {
     }
 }
 
-fn a_target() -> impl Strategy<Value = Target> {
+fn any_target() -> impl Strategy<Value = Target> {
     let endpoint = (1u8..4, any::<bool>()).prop_map(|(n, local)| Endpoint {
         ip: [10, 244, 0, n].into(),
         port: 80,
         local,
     });
-    let some = proptest::collection::btree_set(endpoint, 1..4);
+    let endpoints = proptest::collection::btree_set(endpoint, 1..4);
     prop_oneof![
         1 => Just(Target::Reject),
         1 => Just(Target::Drop),
-        5 => some.prop_map(|e| Target::Endpoints(e.into_iter().collect())),
+        5 => endpoints.prop_map(|e| Target::Endpoints(e.into_iter().collect())),
     ]
 }
 
 /// Few addresses and ports, so that Services often conflict.
-fn a_frontend() -> impl Strategy<Value = Frontend> {
+fn any_frontend() -> impl Strategy<Value = Frontend> {
     let address = prop_oneof![
         Just(None),
         Just(Some([10, 96, 0, 20].into())),
@@ -52,30 +52,33 @@ fn a_frontend() -> impl Strategy<Value = Frontend> {
     })
 }
 
-fn a_route() -> impl Strategy<Value = ServiceRoute> {
+fn any_route() -> impl Strategy<Value = ServiceRoute> {
     let scheduler = prop_oneof![Just(Scheduler::Default), Just(Scheduler::Sh)];
     (
         (
             any::<bool>(),
-            a_target(),
-            proptest::option::of(a_target()),
+            any_target(),
+            proptest::option::of(any_target()),
             any::<bool>(),
         ),
         (any::<bool>(), proptest::option::of(1u32..3), scheduler),
     )
         .prop_map(
-            |((internal, target, external_target, all), (limited, affinity_seconds, scheduler))| {
+            |(
+                (internal, target, external_target, masquerade_all),
+                (has_source_ranges, affinity_seconds, scheduler),
+            )| {
                 ServiceRoute {
                     service: Arc::new(ServiceName::default()),
-                    internal,
+                    is_cluster_ip_in_range: internal,
                     target,
-                    masquerade: if all {
+                    masquerade: if masquerade_all {
                         Masquerade::All
                     } else {
-                        Masquerade::External
+                        Masquerade::NonPodClients
                     },
                     external_target,
-                    sources: if limited {
+                    source_ranges: if has_source_ranges {
                         vec!["192.0.2.0/24".parse().expect("valid")]
                     } else {
                         Vec::new()
@@ -90,8 +93,8 @@ fn a_route() -> impl Strategy<Value = ServiceRoute> {
 
 type Routes = Vec<(Frontend, Arc<ServiceRoute>)>;
 
-fn some_routes() -> impl Strategy<Value = Routes> {
-    proptest::collection::vec((a_frontend(), a_route().prop_map(Arc::new)), 0..6)
+fn any_routes() -> impl Strategy<Value = Routes> {
+    proptest::collection::vec((any_frontend(), any_route().prop_map(Arc::new)), 0..6)
 }
 
 fn block_on<F: Future>(f: F) -> F::Output {
@@ -104,16 +107,16 @@ fn block_on<F: Future>(f: F) -> F::Output {
 fn plan_of(routes: &Routes) -> ProxyPlan {
     let mut plan = ProxyPlan::default();
     let service = Arc::new(ServiceName::default());
-    plan.set(&service, 0, routes.clone(), &mut RouteChanges::new());
+    plan.set_routes(&service, 0, routes.clone(), &mut RouteChanges::new());
     plan
 }
 
 fn table(nft: &FakeNft) -> FakeTable {
-    nft.table("ip", NAME).expect("the table exists")
+    nft.table("ip", TABLE_NAME).expect("the table exists")
 }
 
 /// The table after a plan was programmed without an existing table.
-async fn new_table(plan: &ProxyPlan) -> FakeTable {
+async fn table_from_scratch(plan: &ProxyPlan) -> FakeTable {
     let nft = Arc::new(FakeNft::default());
     let mut backend = NftablesBackend::new(config(), nft.clone());
     backend.prepare().await.expect("works");
@@ -125,15 +128,17 @@ async fn new_table(plan: &ProxyPlan) -> FakeTable {
 }
 
 /// The table without unused endpoint chains.
-fn without_unused(mut table: FakeTable) -> FakeTable {
+fn without_unused_chains(mut table: FakeTable) -> FakeTable {
     let used: BTreeSet<String> = table
         .maps
         .values()
         .flat_map(BTreeMap::values)
         .filter_map(|v| v.strip_prefix("goto ").map(str::to_owned))
         .collect();
-    let picks = |n: &str| n.contains("-random-") || n.contains("-hash-");
-    table.chains.retain(|n, _| !picks(n) || used.contains(n));
+    let is_endpoint_chain = |n: &str| n.contains("-random-") || n.contains("-hash-");
+    table
+        .chains
+        .retain(|n, _| !is_endpoint_chain(n) || used.contains(n));
     table
 }
 
@@ -142,7 +147,7 @@ proptest! {
 
     /// After any sequence of changes, the table depends only on the last plan.
     #[test]
-    fn changes_and_replacement_lead_to_the_same_table(plans in proptest::collection::vec(some_routes(), 1..6)) {
+    fn changes_and_replacement_lead_to_the_same_table(plans in proptest::collection::vec(any_routes(), 1..6)) {
         block_on(async {
             let nft = Arc::new(FakeNft::default());
             let mut backend = NftablesBackend::new(config(), nft.clone());
@@ -151,11 +156,11 @@ proptest! {
             let service = Arc::new(ServiceName::default());
             for routes in plans {
                 let mut changes = RouteChanges::new();
-                plan.set(&service, 0, routes, &mut changes);
-                if let Err(e) = backend.change(&changes).await {
-                    return Err(TestCaseError::fail(kontiki_base::chain(&e)));
+                plan.set_routes(&service, 0, routes, &mut changes);
+                if let Err(e) = backend.apply_changes(&changes).await {
+                    return Err(TestCaseError::fail(kontiki_base::error_chain(&e)));
                 }
-                prop_assert_eq!(without_unused(table(&nft)), new_table(&plan).await);
+                prop_assert_eq!(without_unused_chains(table(&nft)), table_from_scratch(&plan).await);
             }
             Ok(())
         })?;
@@ -163,7 +168,7 @@ proptest! {
 
     /// The table also depends only on the last plan if the proxy restarts in between.
     #[test]
-    fn a_restart_leads_to_the_same_table(before in some_routes(), after in some_routes()) {
+    fn a_restart_leads_to_the_same_table(before in any_routes(), after in any_routes()) {
         block_on(async {
             let (before, after) = (plan_of(&before), plan_of(&after));
             let nft = Arc::new(FakeNft::default());
@@ -173,15 +178,15 @@ proptest! {
             next.prepare().await.expect("works");
             prop_assert_eq!(table(&nft), table_before, "preparing changes no service");
             if let Err(e) = next.replace(&after, &BTreeSet::new()).await {
-                return Err(TestCaseError::fail(kontiki_base::chain(&e)));
+                return Err(TestCaseError::fail(kontiki_base::error_chain(&e)));
             }
-            prop_assert_eq!(table(&nft), new_table(&after).await);
+            prop_assert_eq!(table(&nft), table_from_scratch(&after).await);
             Ok(())
         })?;
     }
 }
 
-fn to(endpoints: &[[u8; 4]]) -> Routes {
+fn routes_to(endpoints: &[[u8; 4]]) -> Routes {
     let endpoint = |ip: &[u8; 4]| Endpoint {
         ip: (*ip).into(),
         port: 8080,
@@ -202,19 +207,22 @@ async fn a_change_of_endpoints_changes_elements_only() {
     let nft = Arc::new(FakeNft::default());
     let mut backend = NftablesBackend::new(config(), nft.clone());
     let (a, b, c) = ([10, 244, 0, 1], [10, 244, 0, 2], [10, 244, 0, 3]);
-    let mut plan = plan_of(&to(&[a, b]));
+    let mut plan = plan_of(&routes_to(&[a, b]));
     backend
         .replace(&plan, &BTreeSet::new())
         .await
         .expect("works");
     let service = Arc::new(ServiceName::default());
     let mut changes = RouteChanges::new();
-    plan.set(&service, 0, to(&[a, c]), &mut changes);
-    backend.change(&changes).await.expect("works");
+    plan.set_routes(&service, 0, routes_to(&[a, c]), &mut changes);
+    backend.apply_changes(&changes).await.expect("works");
     let want = "delete element ip kontiki-proxy tcp-endpoints { 10.96.1.1 . 80 . 1 }\n\
                 add element ip kontiki-proxy tcp-endpoints { 10.96.1.1 . 80 . 1 : 10.244.0.3 . 8080 }\n";
     assert_eq!(nft.transactions().last().map(String::as_str), Some(want));
-    backend.change(&RouteChanges::new()).await.expect("works");
+    backend
+        .apply_changes(&RouteChanges::new())
+        .await
+        .expect("works");
     let count = nft.transactions().len();
     assert_eq!(count, 2, "nothing changed, nothing was run");
 }

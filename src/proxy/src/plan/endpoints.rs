@@ -26,10 +26,10 @@ struct Candidate {
 /// The hints of an endpoint in relation to this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct TopologyHints {
-    has_nodes: bool,
-    this_node: bool,
-    has_zones: bool,
-    this_zone: bool,
+    has_node_hints: bool,
+    names_this_node: bool,
+    has_zone_hints: bool,
+    names_this_zone: bool,
 }
 
 /// The endpoints of a Service port for each traffic policy.
@@ -97,8 +97,8 @@ fn apply_hints(endpoints: &[Candidate]) -> Vec<Candidate> {
             selected.copied().collect::<Vec<_>>()
         })
     };
-    select(|h| h.has_nodes, |h| h.this_node)
-        .or_else(|| select(|h| h.has_zones, |h| h.this_zone))
+    select(|h| h.has_node_hints, |h| h.names_this_node)
+        .or_else(|| select(|h| h.has_zone_hints, |h| h.names_this_zone))
         .unwrap_or_else(|| endpoints.to_vec())
 }
 
@@ -115,17 +115,17 @@ fn candidates(
             && !s.metadata.labels.contains_key(HEADLESS_SERVICE_LABEL)
     });
     for slice in relevant {
-        let numbers = slice.ports.iter().filter(|p| {
+        let matching_ports = slice.ports.iter().filter(|p| {
             p.name.as_deref().unwrap_or_default() == port.name
                 && Protocol::parse(p.protocol.as_deref().unwrap_or_default()) == Some(protocol)
         });
-        for number in numbers.filter_map(|p| p.port).filter(|n| *n > 0) {
+        for port_number in matching_ports.filter_map(|p| p.port).filter(|n| *n > 0) {
             for c in slice
                 .endpoints
                 .iter()
-                .filter_map(|e| candidate(e, number, node))
+                .filter_map(|e| candidate(e, port_number, node))
             {
-                let existing = found.entry((c.endpoint.ip, number)).or_insert(c);
+                let existing = found.entry((c.endpoint.ip, port_number)).or_insert(c);
                 if !existing.ready && (c.ready || c.serving_terminating) {
                     *existing = c;
                 }
@@ -153,16 +153,16 @@ fn candidate(view: &EndpointView, port: u16, node: &NodeTopology) -> Option<Cand
         ready,
         serving_terminating: !ready && serving && view.conditions.terminating == Some(true),
         hints: TopologyHints {
-            has_nodes: !nodes.is_empty(),
-            this_node: nodes.iter().any(|n| n.name == node.node_name),
-            has_zones: !zones.is_empty(),
-            this_zone: zones.iter().any(|z| Some(&*z.name) == zone),
+            has_node_hints: !nodes.is_empty(),
+            names_this_node: nodes.iter().any(|n| n.name == node.node_name),
+            has_zone_hints: !zones.is_empty(),
+            names_this_zone: zones.iter().any(|z| Some(&*z.name) == zone),
         },
     })
 }
 
 /// Rejects addresses in slices that would send packets to the node itself, to a whole network, or to another Service.
 fn is_valid_endpoint(ip: IpAddr, node: &NodeTopology) -> bool {
-    let is_special = super::is_special(ip) || ip.family().link_local().contains(&ip);
+    let is_special = super::is_special_address(ip) || ip.family().link_local().contains(&ip);
     !is_special && !node.service_cidr.contains(&ip)
 }

@@ -31,7 +31,7 @@ pub struct NodeTopology {
     /// Whether the node announces load balancer addresses with BGP.
     pub uses_bgp: bool,
     /// Whether a label excludes the node from external load balancers.
-    pub is_excluded: bool,
+    pub is_excluded_from_load_balancers: bool,
 }
 
 /// The health check for load balancers of a Service with `externalTrafficPolicy: Local`.
@@ -40,7 +40,7 @@ pub struct HealthCheck {
     /// The `healthCheckNodePort`.
     pub port: u16,
     /// The number of ready endpoints on this node.
-    pub endpoints: usize,
+    pub local_ready_endpoints: usize,
 }
 
 /// The plan for a single Service.
@@ -70,7 +70,7 @@ pub fn service(
         &spec.cluster_ips
     };
     let family = node.service_cidr.family();
-    let cluster_ips = addresses(family, all_ips.iter().map(String::as_str));
+    let cluster_ips = parse_addresses(family, all_ips.iter().map(String::as_str));
     if has_other_proxy || spec.type_ == "ExternalName" || cluster_ips.is_empty() {
         return ServicePlan::default();
     }
@@ -103,9 +103,9 @@ pub fn service(
             .copied()
             .partition(|ip| node.service_cidr.contains(ip));
         // The second argument is `is_in_range`.
-        routes.internal(&in_range, true, &mut out.routes);
-        routes.internal(&others, false, &mut out.routes);
-        routes.external(&in_range, &mut out.routes);
+        routes.add_cluster_ip_routes(&in_range, true, &mut out.routes);
+        routes.add_cluster_ip_routes(&others, false, &mut out.routes);
+        routes.add_external_routes(&in_range, &mut out.routes);
     }
     // The built-in load balancer controller sets `ANNOUNCED_BY` to the node that announces an address of its pool. Users can set the
     // annotation too, on Services of other load balancers.
@@ -114,18 +114,19 @@ pub fn service(
     let is_announced = match service.metadata.annotations.get(ANNOUNCED_BY) {
         Some(_) if node.uses_bgp => {
             // With BGP, every node that can serve an address announces it.
-            !node.is_excluded && (spec.external_traffic_policy != "Local" || local_ready_count > 0)
+            !node.is_excluded_from_load_balancers
+                && (spec.external_traffic_policy != "Local" || local_ready_count > 0)
         }
         announcer => announcer == Some(&node.node_name),
     };
     if is_built_in && is_announced {
-        out.announced_ips = balancer_ips(family, service);
+        out.announced_ips = load_balancer_ips(family, service);
     }
     let has_health_check = spec.type_ == "LoadBalancer" && spec.external_traffic_policy == "Local";
     out.health_check =
         (has_health_check && spec.health_check_node_port > 0).then_some(HealthCheck {
             port: spec.health_check_node_port,
-            endpoints: local_ready_count,
+            local_ready_endpoints: local_ready_count,
         });
     out
 }
@@ -150,7 +151,7 @@ impl PortRoutes<'_> {
     }
 
     /// The routes of the cluster IPs.
-    fn internal(
+    fn add_cluster_ip_routes(
         &self,
         ips: &[IpAddr],
         is_in_range: bool,
@@ -158,8 +159,8 @@ impl PortRoutes<'_> {
     ) {
         let is_local = self.service.spec.internal_traffic_policy.as_deref() == Some("Local");
         let route = Arc::new(ServiceRoute {
-            internal: is_in_range,
-            ..self.route(is_local, Masquerade::External)
+            is_cluster_ip_in_range: is_in_range,
+            ..self.route(is_local, Masquerade::NonPodClients)
         });
         let frontends = ips
             .iter()
@@ -168,10 +169,14 @@ impl PortRoutes<'_> {
     }
 
     /// The routes of the node port, external IPs and load balancer.
-    fn external(&self, cluster_ips: &[IpAddr], out: &mut Vec<(Frontend, Arc<ServiceRoute>)>) {
+    fn add_external_routes(
+        &self,
+        cluster_ips: &[IpAddr],
+        out: &mut Vec<(Frontend, Arc<ServiceRoute>)>,
+    ) {
         let spec = &self.service.spec;
         let mut route = if spec.external_traffic_policy == "Local" {
-            let mut route = self.route(false, Masquerade::External);
+            let mut route = self.route(false, Masquerade::NonPodClients);
             route.external_target = Some(self.endpoints.target(true));
             route
         } else {
@@ -184,7 +189,7 @@ impl PortRoutes<'_> {
         };
         let has_node_port = matches!(spec.type_.as_str(), "NodePort" | "LoadBalancer");
         let unrestricted = Arc::new(route.clone());
-        let external = addresses(self.family, spec.external_ips.iter().map(String::as_str));
+        let external = parse_addresses(self.family, spec.external_ips.iter().map(String::as_str));
         let mut frontends: Vec<Frontend> = external
             .iter()
             .map(|ip| self.frontend(Some(*ip), self.port.port))
@@ -194,9 +199,10 @@ impl PortRoutes<'_> {
         }
         out.extend(frontends.into_iter().map(|f| (f, unrestricted.clone())));
         if spec.type_ == "LoadBalancer" {
-            route.sources = sources(self.family, &spec.load_balancer_source_ranges);
+            route.source_ranges =
+                parse_source_ranges(self.family, &spec.load_balancer_source_ranges);
             let route = Arc::new(route);
-            let ips = balancer_ips(self.family, self.service);
+            let ips = load_balancer_ips(self.family, self.service);
             let frontends = ips.iter().filter(|ip| !external.contains(ip));
             let frontends = frontends.map(|ip| self.frontend(Some(*ip), self.port.port));
             out.extend(frontends.map(|f| (f, route.clone())));
@@ -218,11 +224,11 @@ impl PortRoutes<'_> {
         let scheduler = annotations.get(SCHEDULER_ANNOTATION);
         ServiceRoute {
             service: self.name.clone(),
-            internal: false,
+            is_cluster_ip_in_range: false,
             target: self.endpoints.target(is_local),
             masquerade,
             external_target: None,
-            sources: Vec::new(),
+            source_ranges: Vec::new(),
             affinity_seconds: (spec.session_affinity == "ClientIP").then(affinity),
             scheduler: scheduler
                 .and_then(|name| Scheduler::parse(name))
@@ -232,24 +238,27 @@ impl PortRoutes<'_> {
     }
 }
 
-fn range(family: IpFamily, text: &str) -> Option<IpNet> {
+fn parse_range(family: IpFamily, text: &str) -> Option<IpNet> {
     let range: IpNet = family.parse(text.trim())?;
     Some(range.trunc())
 }
 
 /// The addresses of the load balancer, without those with `ipMode: Proxy`, whose packets arrive with another destination.
-fn balancer_ips(family: IpFamily, service: &ServiceView) -> Vec<IpAddr> {
+fn load_balancer_ips(family: IpFamily, service: &ServiceView) -> Vec<IpAddr> {
     if service.spec.type_ != "LoadBalancer" {
         return Vec::new();
     }
     let ingress = service.status.load_balancer.ingress.iter();
     let by_address = ingress.filter(|i| i.ip_mode.as_deref() != Some("Proxy"));
-    addresses(family, by_address.map(|i| i.ip.as_str()))
+    parse_addresses(family, by_address.map(|i| i.ip.as_str()))
 }
 
 /// Parses and aggregates source ranges. If none is valid and of this family, all clients are refused.
-fn sources(family: IpFamily, texts: &[String]) -> Vec<IpNet> {
-    let all: Vec<IpNet> = texts.iter().filter_map(|t| range(family, t)).collect();
+fn parse_source_ranges(family: IpFamily, texts: &[String]) -> Vec<IpNet> {
+    let all: Vec<IpNet> = texts
+        .iter()
+        .filter_map(|t| parse_range(family, t))
+        .collect();
     if all.is_empty() && !texts.is_empty() {
         return vec![family.unspecified().into()];
     }
@@ -263,10 +272,10 @@ fn sources(family: IpFamily, texts: &[String]) -> Vec<IpNet> {
 
 /// Parses and deduplicates the addresses of a family. Loopback and other special addresses are ignored, because they would capture packets of the node
 /// itself.
-fn addresses<'a>(family: IpFamily, texts: impl Iterator<Item = &'a str>) -> Vec<IpAddr> {
+fn parse_addresses<'a>(family: IpFamily, texts: impl Iterator<Item = &'a str>) -> Vec<IpAddr> {
     let all: BTreeSet<IpAddr> = texts
         .filter_map(|t| family.parse(t))
-        .filter(|ip| !super::is_special(*ip))
+        .filter(|ip| !super::is_special_address(*ip))
         .collect();
     all.into_iter().collect()
 }

@@ -18,12 +18,12 @@ fn node() -> NodeTopology {
         node_name: "n1".into(),
         zone: Some("z1".into()),
         uses_bgp: false,
-        is_excluded: false,
+        is_excluded_from_load_balancers: false,
         service_cidr: "10.96.0.0/12".parse().expect("valid"),
     }
 }
 
-fn svc(spec: Value) -> ServiceView {
+fn service_with_spec(spec: Value) -> ServiceView {
     let mut all = json!({"type": "ClusterIP", "clusterIP": "10.96.0.20", "ports": [{"name": "web", "port": 80}]});
     for (k, v) in spec.as_object().expect("fields") {
         all[k] = v.clone();
@@ -48,15 +48,15 @@ fn routes(
     named.map(|(f, r)| (f.to_string(), (**r).clone())).collect()
 }
 
-fn planned(spec: Value, endpoints: Value) -> BTreeMap<String, ServiceRoute> {
-    routes(&svc(spec), &slice(endpoints))
+fn planned_routes(spec: Value, endpoints: Value) -> BTreeMap<String, ServiceRoute> {
+    routes(&service_with_spec(spec), &slice(endpoints))
 }
 
-fn cluster(spec: Value, endpoints: Value) -> ServiceRoute {
-    planned(spec, endpoints)["10.96.0.20/tcp/80"].clone()
+fn cluster_ip_route(spec: Value, endpoints: Value) -> ServiceRoute {
+    planned_routes(spec, endpoints)["10.96.0.20/tcp/80"].clone()
 }
 
-fn ips(target: &Target) -> Vec<String> {
+fn endpoint_addresses(target: &Target) -> Vec<String> {
     target
         .endpoints()
         .iter()
@@ -71,31 +71,40 @@ fn terminating_endpoints_are_used_only_if_none_is_ready() {
     let unready =
         json!({"addresses": ["10.0.0.4"], "conditions": {"ready": false, "serving": true}});
     let ready = json!({"addresses": ["10.0.0.1"]});
-    let target = |endpoints| cluster(json!({}), endpoints).target;
+    let target = |endpoints| cluster_ip_route(json!({}), endpoints).target;
     assert_eq!(
-        ips(&target(json!([terminating, terminated, unready, ready]))),
+        endpoint_addresses(&target(json!([terminating, terminated, unready, ready]))),
         ["10.0.0.1:8080"]
     );
     assert_eq!(
-        ips(&target(json!([terminating, terminated, unready]))),
+        endpoint_addresses(&target(json!([terminating, terminated, unready]))),
         ["10.0.0.2:8080"]
     );
     assert_eq!(target(json!([terminated, unready])), Target::Reject);
     // A missing condition `serving` is true.
     let unstated =
         json!({"addresses": ["10.0.0.5"], "conditions": {"ready": false, "terminating": true}});
-    assert_eq!(ips(&target(json!([unstated]))), ["10.0.0.5:8080"]);
+    assert_eq!(
+        endpoint_addresses(&target(json!([unstated]))),
+        ["10.0.0.5:8080"]
+    );
     // With `publishNotReadyAddresses` the slices mark terminating endpoints as ready.
     let published = json!({"addresses": ["10.0.0.2"], "conditions": {"ready": true, "serving": false, "terminating": true}});
-    assert_eq!(ips(&target(json!([published]))), ["10.0.0.2:8080"]);
+    assert_eq!(
+        endpoint_addresses(&target(json!([published]))),
+        ["10.0.0.2:8080"]
+    );
 }
 
 #[test]
-fn cluster_ips_of_other_ranges_are_not_left_to_ipvs() {
+fn cluster_ips_outside_the_service_range_are_routed_like_external_ips() {
     let endpoints = json!([{"addresses": ["10.0.0.1"]}]);
-    assert!(cluster(json!({}), endpoints.clone()).internal);
-    let route = &planned(json!({"clusterIP": "203.0.113.10"}), endpoints)["203.0.113.10/tcp/80"];
-    assert!(!route.internal && ips(&route.target) == ["10.0.0.1:8080"]);
+    assert!(cluster_ip_route(json!({}), endpoints.clone()).is_cluster_ip_in_range);
+    let route =
+        &planned_routes(json!({"clusterIP": "203.0.113.10"}), endpoints)["203.0.113.10/tcp/80"];
+    assert!(
+        !route.is_cluster_ip_in_range && endpoint_addresses(&route.target) == ["10.0.0.1:8080"]
+    );
 }
 
 #[test]
@@ -104,8 +113,11 @@ fn an_endpoint_in_two_slices_is_used_once() {
     slices.extend(slice(
         json!([{"addresses": ["10.0.0.1"], "conditions": {"ready": true}}]),
     ));
-    let routes = routes(&svc(json!({})), &slices);
-    assert_eq!(ips(&routes["10.96.0.20/tcp/80"].target), ["10.0.0.1:8080"]);
+    let routes = routes(&service_with_spec(json!({})), &slices);
+    assert_eq!(
+        endpoint_addresses(&routes["10.96.0.20/tcp/80"].target),
+        ["10.0.0.1:8080"]
+    );
 }
 
 #[test]
@@ -127,7 +139,7 @@ fn invalid_endpoint_addresses_are_ignored() {
     .chain([json!({"addresses": []}), json!({"addresses": null})])
     .collect();
     assert_eq!(
-        ips(&cluster(json!({}), json!(all)).target),
+        endpoint_addresses(&cluster_ip_route(json!({}), json!(all)).target),
         ["10.0.0.1:8080"]
     );
 }
@@ -135,7 +147,7 @@ fn invalid_endpoint_addresses_are_ignored() {
 #[test]
 fn local_traffic_policies_use_endpoints_of_the_node_or_drop() {
     let on_node = json!({"addresses": ["10.0.0.1"], "nodeName": "n1"});
-    let there = json!({"addresses": ["10.0.0.2"], "nodeName": "n2"});
+    let on_other_node = json!({"addresses": ["10.0.0.2"], "nodeName": "n2"});
     let spec = json!({"type": "NodePort", "externalTrafficPolicy": "Local",
         "ports": [{"name": "web", "port": 80, "nodePort": 30080}]});
     let external_target = |r: &ServiceRoute| {
@@ -143,27 +155,40 @@ fn local_traffic_policies_use_endpoints_of_the_node_or_drop() {
             .clone()
             .expect("a separate target for external clients")
     };
-    let all = planned(spec.clone(), json!([on_node, there]));
-    let (inner, outer) = (&all["10.96.0.20/tcp/80"], &all["node/tcp/30080"]);
+    let all = planned_routes(spec.clone(), json!([on_node, on_other_node]));
+    let (cluster_ip, node_port) = (&all["10.96.0.20/tcp/80"], &all["node/tcp/30080"]);
     assert_eq!(
-        (ips(&inner.target).len(), &inner.external_target),
+        (
+            endpoint_addresses(&cluster_ip.target).len(),
+            &cluster_ip.external_target
+        ),
         (2, &None)
     );
     assert_eq!(
-        (ips(&outer.target).len(), ips(&external_target(outer))),
+        (
+            endpoint_addresses(&node_port.target).len(),
+            endpoint_addresses(&external_target(node_port))
+        ),
         (2, vec!["10.0.0.1:8080".into()])
     );
-    let all = planned(spec.clone(), json!([there]));
+    let all = planned_routes(spec.clone(), json!([on_other_node]));
     assert_eq!(external_target(&all["node/tcp/30080"]), Target::Drop);
-    let all = planned(spec, json!([]));
+    let all = planned_routes(spec, json!([]));
     assert_eq!(external_target(&all["node/tcp/30080"]), Target::Reject);
-    let local = |endpoints| cluster(json!({"internalTrafficPolicy": "Local"}), endpoints).target;
-    assert_eq!(ips(&local(json!([on_node, there]))), ["10.0.0.1:8080"]);
-    assert_eq!(local(json!([there])), Target::Drop);
+    let local =
+        |endpoints| cluster_ip_route(json!({"internalTrafficPolicy": "Local"}), endpoints).target;
+    assert_eq!(
+        endpoint_addresses(&local(json!([on_node, on_other_node]))),
+        ["10.0.0.1:8080"]
+    );
+    assert_eq!(local(json!([on_other_node])), Target::Drop);
     // A terminating local endpoint is used if no local one is ready.
     let terminating = json!({"addresses": ["10.0.0.3"], "nodeName": "n1",
         "conditions": {"ready": false, "serving": true, "terminating": true}});
-    assert_eq!(ips(&local(json!([terminating, there]))), ["10.0.0.3:8080"]);
+    assert_eq!(
+        endpoint_addresses(&local(json!([terminating, on_other_node]))),
+        ["10.0.0.3:8080"]
+    );
 }
 
 #[test]
@@ -172,7 +197,7 @@ fn topology_hints_are_used_if_all_endpoints_have_them() {
         let hints = json!({"forZones": [{"name": zone}], "forNodes": if node.is_empty() { json!(null) } else { json!([{"name": node}]) }});
         json!({"addresses": [ip], "hints": hints})
     };
-    let target = |endpoints| ips(&cluster(json!({}), endpoints).target);
+    let target = |endpoints| endpoint_addresses(&cluster_ip_route(json!({}), endpoints).target);
     let (local, other) = (hinted("10.0.0.1", "z1", ""), hinted("10.0.0.2", "z2", ""));
     assert_eq!(target(json!([local, other])), ["10.0.0.1:8080"]);
     assert_eq!(
@@ -191,22 +216,22 @@ fn topology_hints_are_used_if_all_endpoints_have_them() {
 
 #[test]
 fn headless_external_and_foreign_services_have_no_routes() {
-    assert!(planned(json!({"clusterIP": "None"}), json!([])).is_empty());
+    assert!(planned_routes(json!({"clusterIP": "None"}), json!([])).is_empty());
     let external = json!({"type": "ExternalName", "clusterIP": ""});
-    assert!(planned(external, json!([])).is_empty());
-    let mut labelled = svc(json!({}));
+    assert!(planned_routes(external, json!([])).is_empty());
+    let mut labelled = service_with_spec(json!({}));
     let labels = &mut labelled.metadata.labels;
     labels.insert(PROXY_NAME_LABEL.into(), "other".into());
     assert!(routes(&labelled, &[]).is_empty());
     assert!(
-        planned(json!({"clusterIP": "fd00::1"}), json!([])).is_empty(),
+        planned_routes(json!({"clusterIP": "fd00::1"}), json!([])).is_empty(),
         "the cluster IP is of the other IP family"
     );
 }
 
 #[test]
 fn routes_have_affinity_source_ranges_and_scheduler() {
-    let mut service_view = svc(
+    let mut service_view = service_with_spec(
         json!({"type": "LoadBalancer", "externalIPs": ["198.51.100.2", "bad", "127.0.0.1", "198.51.100.1"],
         "sessionAffinity": "ClientIP", "loadBalancerSourceRanges": ["192.0.2.0/25", "192.0.2.128/25", " 10.0.0.1/8"],
         "ports": [{"name": "web", "port": 80, "nodePort": 30080}]}),
@@ -231,9 +256,13 @@ fn routes_have_affinity_source_ranges_and_scheduler() {
         ]
     );
     let balancer = &all["203.0.113.1/tcp/80"];
-    let ranges: Vec<String> = balancer.sources.iter().map(ToString::to_string).collect();
+    let ranges: Vec<String> = balancer
+        .source_ranges
+        .iter()
+        .map(ToString::to_string)
+        .collect();
     assert_eq!(ranges, ["10.0.0.0/8", "192.0.2.0/24"]);
-    assert!(all["198.51.100.1/tcp/80"].sources.is_empty());
+    assert!(all["198.51.100.1/tcp/80"].source_ranges.is_empty());
     assert_eq!(
         (balancer.affinity_seconds, balancer.scheduler),
         (Some(10_800), Scheduler::Wlc)
@@ -241,7 +270,7 @@ fn routes_have_affinity_source_ranges_and_scheduler() {
     let config = json!({"clientIP": {"timeoutSeconds": 60}});
     let affinity_rules = json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": config});
     assert_eq!(
-        cluster(affinity_rules, json!([])).affinity_seconds,
+        cluster_ip_route(affinity_rules, json!([])).affinity_seconds,
         Some(60)
     );
 }
@@ -250,12 +279,12 @@ fn routes_have_affinity_source_ranges_and_scheduler() {
 fn invalid_source_ranges_refuse_all_clients() {
     let ranges = |texts: Value| {
         let mut service_view =
-            svc(json!({"type": "LoadBalancer", "loadBalancerSourceRanges": texts}));
+            service_with_spec(json!({"type": "LoadBalancer", "loadBalancerSourceRanges": texts}));
         service_view.status =
             serde_json::from_value(json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}}))
                 .expect("a status");
         let all = routes(&service_view, &[])["203.0.113.1/tcp/80"]
-            .sources
+            .source_ranges
             .clone();
         all.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
@@ -265,14 +294,14 @@ fn invalid_source_ranges_refuse_all_clients() {
 
 #[test]
 fn ports_are_matched_by_name_and_protocol() {
-    let service_view = svc(
+    let service_view = service_with_spec(
         json!({"ports": [{"name": "web", "port": 80}, {"name": "web-udp", "protocol": "UDP", "port": 80},
         {"name": "odd", "protocol": "QUIC", "port": 1}]}),
     );
     let all = routes(&service_view, &slice(json!([{"addresses": ["10.0.0.1"]}])));
     let found: Vec<_> = all
         .iter()
-        .map(|(f, r)| (f.as_str(), ips(&r.target).len()))
+        .map(|(f, r)| (f.as_str(), endpoint_addresses(&r.target).len()))
         .collect();
     assert_eq!(found, [("10.96.0.20/tcp/80", 1), ("10.96.0.20/udp/80", 0)]);
 }
@@ -284,14 +313,17 @@ fn health_checks_count_ready_local_endpoints() {
     let terminating = json!({"addresses": ["10.0.0.2"], "nodeName": "n1",
         "conditions": {"ready": false, "serving": true, "terminating": true}});
     let health_check = |endpoints| {
-        let plan = service(&svc(spec.clone()), &slice(endpoints), &node());
+        let plan = service(&service_with_spec(spec.clone()), &slice(endpoints), &node());
         plan.health_check
-            .map(|h| (h.port, h.endpoints))
+            .map(|h| (h.port, h.local_ready_endpoints))
             .expect("a health check")
     };
     assert_eq!(health_check(json!([ready, terminating])), (31000, 1));
     assert_eq!(health_check(json!([terminating])), (31000, 0));
-    assert_eq!(service(&svc(json!({})), &[], &node()).health_check, None);
+    assert_eq!(
+        service(&service_with_spec(json!({})), &[], &node()).health_check,
+        None
+    );
 }
 
 fn name(n: &str) -> Arc<ServiceName> {
@@ -304,14 +336,14 @@ fn name(n: &str) -> Arc<ServiceName> {
 fn route_of(service: &Arc<ServiceName>, internal: bool) -> Arc<ServiceRoute> {
     Arc::new(ServiceRoute {
         service: service.clone(),
-        internal,
+        is_cluster_ip_in_range: internal,
         ..ServiceRoute::with_target(Target::Reject)
     })
 }
 
-fn frontend(last: u8) -> Frontend {
+fn frontend(last_octet: u8) -> Frontend {
     Frontend {
-        address: Some([198, 51, 100, last].into()),
+        address: Some([198, 51, 100, last_octet].into()),
         protocol: Protocol::Tcp,
         port: 80,
     }
@@ -324,17 +356,17 @@ fn the_oldest_service_gets_a_frontend_unless_it_is_a_cluster_ip() {
     let mut changes = RouteChanges::new();
     let owner = |p: &ProxyPlan| p.route(&frontend(1)).map(|r| r.service.name.clone());
     let one = |s: &Arc<ServiceName>, internal| vec![(frontend(1), route_of(s, internal))];
-    plan.set(&new, 20, one(&new, false), &mut changes);
-    plan.set(&old, 10, one(&old, false), &mut changes);
+    plan.set_routes(&new, 20, one(&new, false), &mut changes);
+    plan.set_routes(&old, 10, one(&old, false), &mut changes);
     assert_eq!(owner(&plan).as_deref(), Some("z-old"));
-    plan.set(&inner, 30, one(&inner, true), &mut changes);
+    plan.set_routes(&inner, 30, one(&inner, true), &mut changes);
     assert_eq!(owner(&plan).as_deref(), Some("inner"));
     assert_eq!((changes.len(), &changes[&frontend(1)].old), (1, &None));
     let mut changes = RouteChanges::new();
-    plan.set(&inner, 0, Vec::new(), &mut changes);
-    plan.set(&old, 0, Vec::new(), &mut changes);
+    plan.set_routes(&inner, 0, Vec::new(), &mut changes);
+    plan.set_routes(&old, 0, Vec::new(), &mut changes);
     assert_eq!(owner(&plan).as_deref(), Some("a-new"));
-    plan.set(&inner, 30, one(&inner, true), &mut changes);
+    plan.set_routes(&inner, 30, one(&inner, true), &mut changes);
     assert!(
         changes.is_empty(),
         "the changes cancel each other out: {changes:?}"
@@ -358,7 +390,7 @@ proptest! {
             for (service, created, frontends) in some {
                 let routes: Vec<_> = frontends.iter().map(|(f, internal)| (frontend(*f), route_of(&names[*service], *internal))).collect();
                 last.insert(*service, (*created, routes.clone()));
-                plan.set(&names[*service], *created, routes, &mut changes);
+                plan.set_routes(&names[*service], *created, routes, &mut changes);
             }
             for (frontend, change) in changes {
                 prop_assert_ne!(&change.old, &change.new);
@@ -373,7 +405,7 @@ proptest! {
         }
         let mut rebuilt = ProxyPlan::default();
         for (service, (created, routes)) in last {
-            rebuilt.set(&names[service], created, routes, &mut RouteChanges::new());
+            rebuilt.set_routes(&names[service], created, routes, &mut RouteChanges::new());
         }
         let rebuilt: BTreeMap<Frontend, Arc<ServiceRoute>> = rebuilt.routes().map(|(f, r)| (*f, r.clone())).collect();
         prop_assert_eq!(applied, rebuilt);
@@ -391,7 +423,7 @@ fn excluded_nodes_and_services_of_other_load_balancers_are_not_announced() {
         let balancer = serde_json::from_value(balancer).expect("a service");
         let node = NodeTopology {
             uses_bgp: true,
-            is_excluded,
+            is_excluded_from_load_balancers: is_excluded,
             ..node()
         };
         !service(&balancer, &[], &node).announced_ips.is_empty()

@@ -4,45 +4,48 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::cluster::{SERVICE, TestProxy, node_port, node_with_service, slice};
-use crate::node::{TIMEOUT, answers, eventually, eventually_every, tcp};
+use crate::cluster::{
+    SERVICE_ADDRESS, TestProxy, node_with_service, ports_with_node_port, put_slice_of_pods,
+};
+use crate::node::{TIMEOUT, eventually, eventually_every, servers_and_clients, tcp_request};
 
-fn sticky(seconds: u32) -> Value {
-    json!({"type": "NodePort", "ports": node_port(30080), "sessionAffinity": "ClientIP",
+fn spec_with_affinity(seconds: u32) -> Value {
+    json!({"type": "NodePort", "ports": ports_with_node_port(30080), "sessionAffinity": "ClientIP",
            "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": seconds}}})
 }
 
 #[test]
 fn session_affinity_keeps_a_client_on_its_endpoint() {
-    let (test_node, api, proxy) = node_with_service(&sticky(60), &[0, 1]);
-    let request = || tcp(&test_node.node, SERVICE, TIMEOUT);
-    let (first, _) = answers(request);
+    let (test_node, api, proxy) = node_with_service(&spec_with_affinity(60), &[0, 1]);
+    let request = || tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT);
+    let (first, _) = servers_and_clients(request);
     assert_eq!(first.len(), 1, "{first:?}");
-    let (outside, _) = answers(|| tcp(&test_node.external, "192.0.2.1:30080", TIMEOUT));
+    let (outside, _) =
+        servers_and_clients(|| tcp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT));
     assert_eq!(outside.len(), 1, "{outside:?}");
     let other: usize = if first.contains("a") { 1 } else { 0 };
     // The endpoint is removed and added again: the client stays on the endpoint that it moved to.
-    slice(&api, "s", &[other]);
+    put_slice_of_pods(&api, "s", &[other]);
     eventually("the other pod responds", || {
         request().is_ok_and(|l| !first.contains(&l[..1]))
     });
-    slice(&api, "s", &[0, 1]);
+    put_slice_of_pods(&api, "s", &[0, 1]);
     eventually("both endpoints are programmed again", || {
-        test_node.mentions("10.244.0.5") && test_node.mentions("10.244.0.6")
+        test_node.rules_contain_ip("10.244.0.5") && test_node.rules_contain_ip("10.244.0.6")
     });
-    let (second, _) = answers(request);
+    let (second, _) = servers_and_clients(request);
     assert_eq!((second.len(), second.is_disjoint(&first)), (1, true));
     // A restart of the proxy keeps the affinity.
     proxy.stop();
     let _proxy = TestProxy::start(&test_node, &api);
-    assert_eq!(answers(request).0, second);
+    assert_eq!(servers_and_clients(request).0, second);
 }
 
 /// kubernetes#89358: closed connections extended the affinity beyond its timeout.
 #[test]
 fn session_affinity_ends_after_its_timeout() {
-    let (test_node, _, _proxy) = node_with_service(&sticky(1), &[0, 1]);
-    let request = || tcp(&test_node.node, SERVICE, TIMEOUT).expect("an answer");
+    let (test_node, _, _proxy) = node_with_service(&spec_with_affinity(1), &[0, 1]);
+    let request = || tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).expect("an answer");
     let first = request();
     let longer = Duration::from_millis(1500);
     eventually_every(longer, "another endpoint answers", || request() != first);

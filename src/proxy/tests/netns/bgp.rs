@@ -9,9 +9,9 @@ use kontiki_proxy::{BgpConfig, ProxyConfig, ProxyFamily};
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::json;
 
-use crate::cluster::{TestProxy, config, node_port, service_object, slice};
-use crate::ipv6::slice_ipv6;
-use crate::node::{TIMEOUT, TestNode, eventually, serve, tcp};
+use crate::cluster::{TestProxy, config, ports_with_node_port, put_slice_of_pods, service_object};
+use crate::ipv6::put_ipv6_slice;
+use crate::node::{TIMEOUT, TestNode, eventually, start_server, tcp_request};
 
 /// An external session over IPv4 and an internal one over IPv6. BIRD installs the routes in the kernel.
 const BIRD_CONFIG: &str = "log stderr { warning, error, remote };
@@ -53,7 +53,7 @@ impl Drop for Router {
 
 /// Writes a Service with a load balancer address in each IP family. Its annotation names another node, which BGP mode ignores.
 fn put_service(api: &FakeApi) {
-    let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": node_port(30080), "clusterIPs": ["10.96.0.20", "fd00:10:96::20"]});
+    let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": ports_with_node_port(30080), "clusterIPs": ["10.96.0.20", "fd00:10:96::20"]});
     let mut object = service_object("s", "10.96.0.20", &spec);
     object["metadata"]["annotations"] = json!({"kontiki.dev/announced-by": "n2"});
     object["status"] =
@@ -64,10 +64,10 @@ fn put_service(api: &FakeApi) {
 #[test]
 fn a_router_has_the_routes_of_a_node_while_it_has_endpoints() {
     let (test_node, api) = (TestNode::dual_stack(), FakeApi::default());
-    serve(&test_node.pods[0], "a", Ipv6Addr::UNSPECIFIED, 8080);
+    start_server(&test_node.pods[0], "a", Ipv6Addr::UNSPECIFIED, 8080);
     let set_endpoints = |pods: &[usize]| {
-        slice(&api, "s", pods);
-        slice_ipv6(&api, pods);
+        put_slice_of_pods(&api, "s", pods);
+        put_ipv6_slice(&api, pods);
     };
     let wait_for_routes = |what, count: usize| {
         eventually(what, || {
@@ -103,7 +103,7 @@ fn a_router_has_the_routes_of_a_node_while_it_has_endpoints() {
         ("203.0.113.7:80", "192.0.2.2"),
         ("[2001:db8:7::7]:80", "2001:db8::2"),
     ] {
-        let response = tcp(&test_node.external, to, TIMEOUT).expect("answered");
+        let response = tcp_request(&test_node.external, to, TIMEOUT).expect("answered");
         assert_eq!(response, format!("a {client}"));
     }
 

@@ -13,14 +13,14 @@ use kontiki_proxy::{LocalVip, Protocol, Proxy, ProxyConfig, ProxyFamily, ProxyMo
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
-use crate::node::{DEADLINE, NODE_IP, TestNode, pod_ip, serve};
+use crate::node::{DEADLINE, NODE_IP, TestNode, pod_ip, start_server};
 
 /// The address of the cluster's DNS, which is local to the node.
-pub(crate) const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
+pub(crate) const DNS_IP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 
 pub(crate) fn config() -> ProxyConfig {
     let vip = |protocol| LocalVip {
-        ip: DNS.into(),
+        ip: DNS_IP.into(),
         protocol,
         port: 53,
     };
@@ -53,7 +53,7 @@ impl TestProxy {
         // The log is shown when a test fails.
         kontiki_base::logging::init("info", Format::Text).expect("a valid filter");
         let api = api.api();
-        let thread = node.node.thread(move || {
+        let thread = node.node.spawn_thread(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
@@ -70,7 +70,7 @@ impl TestProxy {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
                 tasks.stop().await;
-                assert_eq!(tasks.failed(), None);
+                assert_eq!(tasks.failure(), None);
             });
         });
         is_ready.recv_timeout(DEADLINE).expect("the proxy starts");
@@ -101,39 +101,45 @@ impl Drop for TestProxy {
 }
 
 /// A Service with a TCP and a UDP port, and the defaults of the API.
-pub(crate) fn service_object(name: &str, ip: &str, more: &Value) -> Value {
+pub(crate) fn service_object(name: &str, ip: &str, extra_spec: &Value) -> Value {
     let mut spec = json!({"type": "ClusterIP", "clusterIP": ip, "clusterIPs": [ip], "internalTrafficPolicy": "Cluster",
         "sessionAffinity": "None",
         "ports": [{"name": "t", "protocol": "TCP", "port": 80}, {"name": "u", "protocol": "UDP", "port": 80}]});
-    for (k, v) in more.as_object().expect("fields") {
+    for (k, v) in extra_spec.as_object().expect("fields") {
         spec[k] = v.clone();
     }
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "namespace": "default"}, "spec": spec})
 }
 
-pub(crate) fn service(api: &FakeApi, name: &str, ip: &str, more: &Value) {
-    api.put(known::services(), service_object(name, ip, more));
+pub(crate) fn put_service_with_ip(api: &FakeApi, name: &str, ip: &str, extra_spec: &Value) {
+    api.put(known::services(), service_object(name, ip, extra_spec));
 }
 
 /// A Service of type `LoadBalancer` with this address.
-pub(crate) fn balanced(api: &FakeApi, name: &str, ip: &str, balancer: &str, more: &Value) {
-    let mut object = service_object(name, ip, more);
+pub(crate) fn put_load_balancer(
+    api: &FakeApi,
+    name: &str,
+    ip: &str,
+    load_balancer_ip: &str,
+    extra_spec: &Value,
+) {
+    let mut object = service_object(name, ip, extra_spec);
     object["spec"]["type"] = "LoadBalancer".into();
-    object["status"] = json!({"loadBalancer": {"ingress": [{"ip": balancer}]}});
+    object["status"] = json!({"loadBalancer": {"ingress": [{"ip": load_balancer_ip}]}});
     api.put(known::services(), object);
 }
 
 /// TCP and UDP port 80 with the same node port.
-pub(crate) fn node_port(number: u16) -> Value {
+pub(crate) fn ports_with_node_port(number: u16) -> Value {
     json!([{"name": "t", "protocol": "TCP", "port": 80, "nodePort": number},
            {"name": "u", "protocol": "UDP", "port": 80, "nodePort": number}])
 }
 
 /// Sets the endpoints of a Service to these pods.
-pub(crate) fn slice(api: &FakeApi, service: &str, pods: &[usize]) {
-    let ips: Vec<IpAddr> = pods.iter().map(|i| pod_ip(*i)).collect();
-    let here: Vec<Value> = ips.iter().map(|ip| endpoint(ip, "n1")).collect();
-    slice_of(api, service, &here);
+pub(crate) fn put_slice_of_pods(api: &FakeApi, service: &str, pod_indexes: &[usize]) {
+    let ips: Vec<IpAddr> = pod_indexes.iter().map(|i| pod_ip(*i)).collect();
+    let endpoints: Vec<Value> = ips.iter().map(|ip| endpoint(ip, "n1")).collect();
+    put_slice(api, service, &endpoints);
 }
 
 /// A ready endpoint on the node with the given name. The proxy runs on `n1`.
@@ -142,12 +148,12 @@ pub(crate) fn endpoint(ip: impl std::fmt::Display, node: &str) -> Value {
 }
 
 /// A terminating endpoint that is still serving.
-pub(crate) fn terminating(ip: impl std::fmt::Display, node: &str) -> Value {
+pub(crate) fn terminating_endpoint(ip: impl std::fmt::Display, node: &str) -> Value {
     let conditions = json!({"ready": false, "serving": true, "terminating": true});
     json!({"addresses": [ip.to_string()], "nodeName": node, "conditions": conditions})
 }
 
-pub(crate) fn slice_of(api: &FakeApi, service: &str, endpoints: &[Value]) {
+pub(crate) fn put_slice(api: &FakeApi, service: &str, endpoints: &[Value]) {
     api.put(known::endpointslices(), json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {"name": format!("{service}-1"), "namespace": "default",
                      "labels": {"kubernetes.io/service-name": service}},
@@ -159,19 +165,22 @@ pub(crate) fn slice_of(api: &FakeApi, service: &str, endpoints: &[Value]) {
 /// A node with two serving pods.
 pub(crate) fn node_with_pods() -> (TestNode, FakeApi) {
     let test_node = TestNode::new();
-    serve(&test_node.pods[0], "a", Ipv4Addr::UNSPECIFIED, 8080);
-    serve(&test_node.pods[1], "b", Ipv4Addr::UNSPECIFIED, 8080);
+    start_server(&test_node.pods[0], "a", Ipv4Addr::UNSPECIFIED, 8080);
+    start_server(&test_node.pods[1], "b", Ipv4Addr::UNSPECIFIED, 8080);
     (test_node, FakeApi::default())
 }
 
 /// The address and port of the Service that [`node_with_service`] creates.
-pub(crate) const SERVICE: &str = "10.96.0.20:80";
+pub(crate) const SERVICE_ADDRESS: &str = "10.96.0.20:80";
 
 /// A node with a proxy, and a Service `s` with these fields and endpoints.
-pub(crate) fn node_with_service(more: &Value, pods: &[usize]) -> (TestNode, FakeApi, TestProxy) {
+pub(crate) fn node_with_service(
+    extra_spec: &Value,
+    pod_indexes: &[usize],
+) -> (TestNode, FakeApi, TestProxy) {
     let (test_node, api) = node_with_pods();
-    service(&api, "s", "10.96.0.20", more);
-    slice(&api, "s", pods);
+    put_service_with_ip(&api, "s", "10.96.0.20", extra_spec);
+    put_slice_of_pods(&api, "s", pod_indexes);
     let proxy = TestProxy::start(&test_node, &api);
     (test_node, api, proxy)
 }

@@ -8,66 +8,71 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use serde_json::json;
 
 use crate::cluster::{
-    TestProxy, balanced, endpoint, node_port, node_with_pods, node_with_service, service, slice,
-    slice_of, terminating,
+    TestProxy, endpoint, node_with_pods, node_with_service, ports_with_node_port,
+    put_load_balancer, put_service_with_ip, put_slice, put_slice_of_pods, terminating_endpoint,
 };
 use crate::node::{
-    EXTERNAL_IP, SHORT_TIMEOUT, TIMEOUT, TestNode, answers, eventually, names, pod_ip, refused,
-    serve, tcp, udp,
+    EXTERNAL_IP, SHORT_TIMEOUT, TIMEOUT, TestNode, eventually, is_refused, pod_ip,
+    servers_and_clients, start_server, string_set, tcp_request, udp_request,
 };
 
 #[test]
 fn node_ports_masquerade_unless_the_external_traffic_policy_is_local() {
-    let open = json!({"type": "NodePort", "ports": node_port(30080)});
-    let (test_node, api, _proxy) = node_with_service(&open, &[0, 1]);
-    let (servers, clients) = answers(|| tcp(&test_node.external, "192.0.2.1:30080", TIMEOUT));
+    let node_port_spec = json!({"type": "NodePort", "ports": ports_with_node_port(30080)});
+    let (test_node, api, _proxy) = node_with_service(&node_port_spec, &[0, 1]);
+    let (servers, clients) =
+        servers_and_clients(|| tcp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT));
     assert_eq!(
         (servers, clients),
-        (names(&["a", "b"]), names(&["10.244.0.1"]))
+        (string_set(&["a", "b"]), string_set(&["10.244.0.1"]))
     );
     let clients: [&dyn Fn() -> std::io::Result<String>; 3] = [
-        &|| udp(&test_node.external, "192.0.2.1:30080", TIMEOUT),
-        &|| tcp(&test_node.node, "192.0.2.1:30080", TIMEOUT),
-        &|| tcp(&test_node.pods[0], "10.244.0.1:30080", TIMEOUT),
+        &|| udp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT),
+        &|| tcp_request(&test_node.node, "192.0.2.1:30080", TIMEOUT),
+        &|| tcp_request(&test_node.pods[0], "10.244.0.1:30080", TIMEOUT),
     ];
     for request in clients {
-        assert_eq!(answers(request).0, names(&["a", "b"]));
+        assert_eq!(servers_and_clients(request).0, string_set(&["a", "b"]));
     }
     // Node ports are reachable only on the node's own addresses.
-    assert!(refused(tcp(&test_node.node, "10.96.0.20:30080", TIMEOUT)));
-    assert!(refused(tcp(
+    assert!(is_refused(tcp_request(
+        &test_node.node,
+        "10.96.0.20:30080",
+        TIMEOUT
+    )));
+    assert!(is_refused(tcp_request(
         &test_node.pods[0],
         "10.96.0.10:30080",
         TIMEOUT
     )));
 
-    let local =
-        json!({"type": "NodePort", "ports": node_port(30080), "externalTrafficPolicy": "Local"});
-    service(&api, "s", "10.96.0.20", &local);
-    let (here, there) = (endpoint(pod_ip(0), "n1"), endpoint(pod_ip(1), "n2"));
-    slice_of(&api, "s", &[here, there.clone()]);
+    let local = json!({"type": "NodePort", "ports": ports_with_node_port(30080), "externalTrafficPolicy": "Local"});
+    put_service_with_ip(&api, "s", "10.96.0.20", &local);
+    let (local_endpoint, remote_endpoint) = (endpoint(pod_ip(0), "n1"), endpoint(pod_ip(1), "n2"));
+    put_slice(&api, "s", &[local_endpoint, remote_endpoint.clone()]);
     let external = EXTERNAL_IP.to_string();
-    let here_only = (names(&["a"]), names(&[&external]));
+    let local_pod_without_masquerade = (string_set(&["a"]), string_set(&[&external]));
     eventually("the policy is followed", || {
-        answers(|| tcp(&test_node.external, "192.0.2.1:30080", TIMEOUT)) == here_only
+        servers_and_clients(|| tcp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT))
+            == local_pod_without_masquerade
     });
-    for request in [tcp, udp] {
+    for request in [tcp_request, udp_request] {
         assert_eq!(
-            answers(|| request(&test_node.external, "192.0.2.1:30080", TIMEOUT)),
-            here_only
+            servers_and_clients(|| request(&test_node.external, "192.0.2.1:30080", TIMEOUT)),
+            local_pod_without_masquerade
         );
         // The policy does not apply to clients in the cluster.
         for from in [&test_node.node, &test_node.pods[0]] {
-            let (servers, _) = answers(|| request(from, "192.0.2.1:30080", TIMEOUT));
-            assert_eq!(servers, names(&["a", "b"]));
+            let (servers, _) = servers_and_clients(|| request(from, "192.0.2.1:30080", TIMEOUT));
+            assert_eq!(servers, string_set(&["a", "b"]));
         }
     }
 
-    slice_of(&api, "s", &[there]);
+    put_slice(&api, "s", &[remote_endpoint]);
     eventually("the local endpoint is gone", || {
-        tcp(&test_node.external, "192.0.2.1:30080", SHORT_TIMEOUT).is_err()
+        tcp_request(&test_node.external, "192.0.2.1:30080", SHORT_TIMEOUT).is_err()
     });
-    let e = tcp(&test_node.external, "192.0.2.1:30080", SHORT_TIMEOUT)
+    let e = tcp_request(&test_node.external, "192.0.2.1:30080", SHORT_TIMEOUT)
         .expect_err("this node has no local endpoint");
     assert_eq!(
         e.kind(),
@@ -75,8 +80,8 @@ fn node_ports_masquerade_unless_the_external_traffic_policy_is_local() {
         "dropped, not refused, so that load balancers try another node"
     );
     assert_eq!(
-        answers(|| tcp(&test_node.pods[0], "192.0.2.1:30080", TIMEOUT)).0,
-        names(&["b"])
+        servers_and_clients(|| tcp_request(&test_node.pods[0], "192.0.2.1:30080", TIMEOUT)).0,
+        string_set(&["b"])
     );
 }
 
@@ -92,65 +97,69 @@ fn external_addresses_are_forwarded_and_source_ranges_are_enforced() {
     let (test_node, api) = node_with_pods();
     route_to_node(&test_node);
     let external = json!({"externalIPs": ["198.51.100.1"]});
-    service(&api, "ext", "10.96.0.20", &external);
-    slice(&api, "ext", &[0]);
-    let limited = |ranges: serde_json::Value| {
+    put_service_with_ip(&api, "ext", "10.96.0.20", &external);
+    put_slice_of_pods(&api, "ext", &[0]);
+    let set_source_ranges = |ranges: serde_json::Value| {
         let more = json!({"loadBalancerSourceRanges": ranges});
-        balanced(&api, "lb", "10.96.0.21", "198.51.100.2", &more);
+        put_load_balancer(&api, "lb", "10.96.0.21", "198.51.100.2", &more);
     };
-    limited(json!(["192.0.2.0/25", "192.0.0.0/16"]));
-    slice(&api, "lb", &[1]);
+    set_source_ranges(json!(["192.0.2.0/25", "192.0.0.0/16"]));
+    put_slice_of_pods(&api, "lb", &[1]);
     let _proxy = TestProxy::start(&test_node, &api);
     for (request, to, want) in [
-        (tcp as fn(&_, &_, _) -> _, "198.51.100.1:80", "a 10.244.0.1"),
-        (udp, "198.51.100.2:80", "b 10.244.0.1"),
+        (
+            tcp_request as fn(&_, &_, _) -> _,
+            "198.51.100.1:80",
+            "a 10.244.0.1",
+        ),
+        (udp_request, "198.51.100.2:80", "b 10.244.0.1"),
     ] {
         assert_eq!(
             request(&test_node.external, to, TIMEOUT).expect("an answer"),
             want
         );
     }
-    let e = tcp(&test_node.pods[0], "198.51.100.2:80", SHORT_TIMEOUT)
+    let e = tcp_request(&test_node.pods[0], "198.51.100.2:80", SHORT_TIMEOUT)
         .expect_err("pods are outside the source ranges");
     assert_eq!(e.kind(), ErrorKind::TimedOut);
-    limited(json!(["203.0.113.0/24"]));
+    set_source_ranges(json!(["203.0.113.0/24"]));
     eventually("external clients are rejected", || {
-        tcp(&test_node.external, "198.51.100.2:80", SHORT_TIMEOUT).is_err()
+        tcp_request(&test_node.external, "198.51.100.2:80", SHORT_TIMEOUT).is_err()
     });
-    assert!(tcp(&test_node.external, "198.51.100.1:80", TIMEOUT).is_ok());
-    limited(json!([]));
+    assert!(tcp_request(&test_node.external, "198.51.100.1:80", TIMEOUT).is_ok());
+    set_source_ranges(json!([]));
     eventually("all sources are allowed", || {
-        tcp(&test_node.pods[0], "198.51.100.2:80", SHORT_TIMEOUT).is_ok()
+        tcp_request(&test_node.pods[0], "198.51.100.2:80", SHORT_TIMEOUT).is_ok()
     });
 }
 
 #[test]
 fn a_load_balancer_with_the_address_of_the_node_does_not_hide_host_ports() {
     let (test_node, api) = node_with_pods();
-    serve(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
-    serve(&test_node.node, "kubelet", Ipv4Addr::UNSPECIFIED, 10250);
+    start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
+    start_server(&test_node.node, "kubelet", Ipv4Addr::UNSPECIFIED, 10250);
     let ports = json!({"ports": [{"name": "t", "protocol": "TCP", "port": 80},
                                  {"name": "t", "protocol": "TCP", "port": 10250}]});
-    balanced(&api, "lb", "10.96.0.21", "192.0.2.1", &ports);
-    slice(&api, "lb", &[0]);
+    put_load_balancer(&api, "lb", "10.96.0.21", "192.0.2.1", &ports);
+    put_slice_of_pods(&api, "lb", &[0]);
     // Host ports do not affect cluster IPs.
     let sticky = json!({"ports": ports["ports"], "sessionAffinity": "ClientIP"});
-    service(&api, "sticky", "10.96.0.22", &sticky);
-    slice(&api, "sticky", &[0]);
+    put_service_with_ip(&api, "sticky", "10.96.0.22", &sticky);
+    put_slice_of_pods(&api, "sticky", &[0]);
     let _proxy = TestProxy::start(&test_node, &api);
-    let request = |to| tcp(&test_node.external, to, TIMEOUT).expect("an answer");
+    let request = |to| tcp_request(&test_node.external, to, TIMEOUT).expect("an answer");
     assert!(request("192.0.2.1:80").starts_with("a "));
     assert!(request("192.0.2.1:22").starts_with("host "));
     assert!(request("192.0.2.1:10250").starts_with("kubelet "));
     for to in ["10.96.0.21:10250", "10.96.0.22:10250"] {
-        assert!(tcp(&test_node.pods[0], to, TIMEOUT).is_ok_and(|l| l.starts_with("a ")));
+        assert!(tcp_request(&test_node.pods[0], to, TIMEOUT).is_ok_and(|l| l.starts_with("a ")));
     }
 }
 
 /// Status and body of the response to a health check.
 fn check_health(test_node: &TestNode, port: u16) -> Option<(String, String)> {
     let to = SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), port));
-    test_node.external.inside(|| {
+    test_node.external.run_inside(|| {
         let mut stream = TcpStream::connect_timeout(&to, TIMEOUT).ok()?;
         stream.set_read_timeout(Some(TIMEOUT)).ok()?;
         let request = b"GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
@@ -167,18 +176,18 @@ fn check_health(test_node: &TestNode, port: u16) -> Option<(String, String)> {
 fn health_checks_report_local_endpoints() {
     let (test_node, api) = node_with_pods();
     let local = json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 31000});
-    balanced(&api, "lb", "10.96.0.21", "198.51.100.2", &local);
-    slice(&api, "lb", &[0]);
+    put_load_balancer(&api, "lb", "10.96.0.21", "198.51.100.2", &local);
+    put_slice_of_pods(&api, "lb", &[0]);
     let _proxy = TestProxy::start(&test_node, &api);
     let (status, body) = check_health(&test_node, 31000).expect("an answer");
     let body: serde_json::Value = serde_json::from_str(&body).expect("JSON");
     let want = json!({"service": {"namespace": "default", "name": "lb"}, "localEndpoints": 1, "serviceProxyHealthy": true});
     assert_eq!((status.as_str(), body), ("200", want));
-    slice_of(&api, "lb", &[terminating(pod_ip(0), "n1")]);
+    put_slice(&api, "lb", &[terminating_endpoint(pod_ip(0), "n1")]);
     eventually("the health check fails", || {
         check_health(&test_node, 31000).is_some_and(|(status, _)| status == "503")
     });
-    balanced(&api, "lb", "10.96.0.21", "198.51.100.2", &json!({}));
+    put_load_balancer(&api, "lb", "10.96.0.21", "198.51.100.2", &json!({}));
     eventually("the health check server has stopped", || {
         check_health(&test_node, 31000).is_none()
     });

@@ -13,23 +13,24 @@ use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
 use crate::cluster::{
-    SERVICE, TestProxy, config, endpoint, node_port, service, service_object, slice,
+    SERVICE_ADDRESS, TestProxy, config, endpoint, ports_with_node_port, put_service_with_ip,
+    put_slice_of_pods, service_object,
 };
 use crate::node::{
-    SHORT_TIMEOUT, TIMEOUT, TestNode, answers, eventually, names, refused, serve, tcp, udp,
-    udp_client_at, udp_from,
+    SHORT_TIMEOUT, TIMEOUT, TestNode, eventually, is_refused, servers_and_clients, start_server,
+    string_set, tcp_request, udp_client_at, udp_request, udp_request_from,
 };
 
 const SERVICE_IPV6: &str = "[fd00:10:96::20]:80";
 
 fn node_with_pods() -> (TestNode, FakeApi) {
     let test_node = TestNode::dual_stack();
-    serve(&test_node.pods[0], "a", Ipv6Addr::UNSPECIFIED, 8080);
-    serve(&test_node.pods[1], "b", Ipv6Addr::UNSPECIFIED, 8080);
+    start_server(&test_node.pods[0], "a", Ipv6Addr::UNSPECIFIED, 8080);
+    start_server(&test_node.pods[1], "b", Ipv6Addr::UNSPECIFIED, 8080);
     (test_node, FakeApi::default())
 }
 
-fn start(test_node: &TestNode, api: &FakeApi) -> TestProxy {
+fn start_dual_stack_proxy(test_node: &TestNode, api: &FakeApi) -> TestProxy {
     let ipv6 = ProxyFamily {
         node_ip: "2001:db8::1".parse().expect("valid"),
         service_cidr: "fd00:10:96::/112".parse().expect("valid"),
@@ -47,7 +48,7 @@ fn start(test_node: &TestNode, api: &FakeApi) -> TestProxy {
 }
 
 /// Sets the IPv6 endpoints of the Service `s` to these pods.
-pub(crate) fn slice_ipv6(api: &FakeApi, pods: &[usize]) {
+pub(crate) fn put_ipv6_slice(api: &FakeApi, pods: &[usize]) {
     let endpoints: Vec<Value> = pods
         .iter()
         .map(|i| endpoint(member_ipv6(*i), "n1"))
@@ -62,43 +63,45 @@ pub(crate) fn slice_ipv6(api: &FakeApi, pods: &[usize]) {
 fn cluster_ips_of_an_added_family_are_forwarded_or_rejected() {
     let (test_node, api) = node_with_pods();
     // Without a proxy such packets leave the node.
-    udp(&test_node.pods[0], "[fd00:10:96::77]:9", SHORT_TIMEOUT).expect_err("no response");
+    udp_request(&test_node.pods[0], "[fd00:10:96::77]:9", SHORT_TIMEOUT).expect_err("no response");
     let leaked = || test_node.external.packet_count("ip6 t seen");
     eventually("the packet has left", || leaked() == 1);
     let both = json!({"clusterIPs": ["10.96.0.20", "fd00:10:96::20"]});
-    service(&api, "s", "10.96.0.20", &both);
-    slice(&api, "s", &[0]);
-    slice_ipv6(&api, &[0, 1]);
+    put_service_with_ip(&api, "s", "10.96.0.20", &both);
+    put_slice_of_pods(&api, "s", &[0]);
+    put_ipv6_slice(&api, &[0, 1]);
     TestProxy::start(&test_node, &api).stop();
-    let proxy = start(&test_node, &api);
+    let proxy = start_dual_stack_proxy(&test_node, &api);
     assert_eq!(
-        answers(|| tcp(&test_node.pods[1], SERVICE, TIMEOUT)).0,
-        names(&["a"])
+        servers_and_clients(|| tcp_request(&test_node.pods[1], SERVICE_ADDRESS, TIMEOUT)).0,
+        string_set(&["a"])
     );
-    let (servers, clients) = answers(|| tcp(&test_node.node, SERVICE_IPV6, TIMEOUT));
+    let (servers, clients) =
+        servers_and_clients(|| tcp_request(&test_node.node, SERVICE_IPV6, TIMEOUT));
     assert_eq!(
         (servers, clients),
-        (names(&["a", "b"]), names(&["fd00:10:244::1"]))
+        (string_set(&["a", "b"]), string_set(&["fd00:10:244::1"]))
     );
     // Connections from a pod are masqueraded only if the endpoint is the pod itself.
-    for request in [tcp, udp] {
-        let (_, clients) = answers(|| request(&test_node.pods[0], SERVICE_IPV6, TIMEOUT));
-        assert_eq!(clients, names(&["fd00:10:244::1", "fd00:10:244::5"]));
+    for request in [tcp_request, udp_request] {
+        let (_, clients) =
+            servers_and_clients(|| request(&test_node.pods[0], SERVICE_IPV6, TIMEOUT));
+        assert_eq!(clients, string_set(&["fd00:10:244::1", "fd00:10:244::5"]));
     }
 
     let socket = udp_client_at(&test_node.node, Ipv6Addr::UNSPECIFIED.into());
-    let first = udp_from(&socket, SERVICE_IPV6, TIMEOUT).expect("an answer");
-    slice_ipv6(&api, &[usize::from(first.starts_with('a'))]);
+    let first = udp_request_from(&socket, SERVICE_IPV6, TIMEOUT).expect("an answer");
+    put_ipv6_slice(&api, &[usize::from(first.starts_with('a'))]);
     eventually("the same socket reaches the other endpoint", || {
-        udp_from(&socket, SERVICE_IPV6, SHORT_TIMEOUT).is_ok_and(|line| line != first)
+        udp_request_from(&socket, SERVICE_IPV6, SHORT_TIMEOUT).is_ok_and(|line| line != first)
     });
 
     proxy.stop();
-    assert!(tcp(&test_node.pods[0], SERVICE_IPV6, TIMEOUT).is_ok());
+    assert!(tcp_request(&test_node.pods[0], SERVICE_IPV6, TIMEOUT).is_ok());
     for to in ["[fd00:10:96::20]:81", "[fd00:10:96::ffff]:443"] {
         for from in [&test_node.node, &test_node.pods[0]] {
-            assert!(refused(tcp(from, to, TIMEOUT)), "TCP to {to}");
-            assert!(refused(udp(from, to, TIMEOUT)), "UDP to {to}");
+            assert!(is_refused(tcp_request(from, to, TIMEOUT)), "TCP to {to}");
+            assert!(is_refused(udp_request(from, to, TIMEOUT)), "UDP to {to}");
         }
     }
     assert_eq!(leaked(), 1);
@@ -108,42 +111,47 @@ fn cluster_ips_of_an_added_family_are_forwarded_or_rejected() {
 fn external_clients_reach_node_ports_and_announced_addresses() {
     const BALANCER: &str = "[2001:db8::200]:80";
     let (test_node, api) = node_with_pods();
-    serve(&test_node.node, "host", Ipv6Addr::UNSPECIFIED, 22);
-    let balanced = |by: &str, sources: &[&str]| {
-        let more = json!({"type": "LoadBalancer", "ports": node_port(30080), "sessionAffinity": "ClientIP",
+    start_server(&test_node.node, "host", Ipv6Addr::UNSPECIFIED, 22);
+    let put_announced_service = |announcing_node: &str, sources: &[&str]| {
+        let more = json!({"type": "LoadBalancer", "ports": ports_with_node_port(30080), "sessionAffinity": "ClientIP",
             "externalTrafficPolicy": "Local", "loadBalancerSourceRanges": sources});
         let mut object = service_object("s", "fd00:10:96::20", &more);
-        object["metadata"]["annotations"] = json!({"kontiki.dev/announced-by": by});
+        object["metadata"]["annotations"] = json!({"kontiki.dev/announced-by": announcing_node});
         object["status"] = json!({"loadBalancer": {"ingress": [{"ip": "2001:db8::200"}]}});
         api.put(known::services(), object);
     };
-    balanced("n1", &[]);
-    slice_ipv6(&api, &[0, 1]);
-    let _proxy = start(&test_node, &api);
+    put_announced_service("n1", &[]);
+    put_ipv6_slice(&api, &[0, 1]);
+    let _proxy = start_dual_stack_proxy(&test_node, &api);
     for to in ["[2001:db8::1]:30080", BALANCER] {
-        let (servers, clients) = answers(|| tcp(&test_node.external, to, TIMEOUT));
+        let (servers, clients) =
+            servers_and_clients(|| tcp_request(&test_node.external, to, TIMEOUT));
         assert_eq!(
             (servers.len(), clients),
-            (1, names(&["2001:db8::2"])),
+            (1, string_set(&["2001:db8::2"])),
             "{to}"
         );
     }
     assert!(
-        refused(tcp(&test_node.external, "192.0.2.1:30080", TIMEOUT)),
+        is_refused(tcp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT)),
         "the Service has no IPv4"
     );
     assert!(
-        refused(tcp(&test_node.external, "[2001:db8::200]:22", TIMEOUT)),
+        is_refused(tcp_request(
+            &test_node.external,
+            "[2001:db8::200]:22",
+            TIMEOUT
+        )),
         "ports of the node are not reachable on the load balancer address"
     );
 
-    balanced("n1", &["192.0.2.0/24", "2001:db8::/64"]);
+    put_announced_service("n1", &["192.0.2.0/24", "2001:db8::/64"]);
     eventually("packets from pods are dropped", || {
-        tcp(&test_node.pods[0], BALANCER, SHORT_TIMEOUT)
+        tcp_request(&test_node.pods[0], BALANCER, SHORT_TIMEOUT)
             .is_err_and(|e| e.kind() == ErrorKind::TimedOut)
     });
-    assert!(tcp(&test_node.external, BALANCER, TIMEOUT).is_ok());
-    balanced("n2", &[]);
+    assert!(tcp_request(&test_node.external, BALANCER, TIMEOUT).is_ok());
+    put_announced_service("n2", &[]);
     eventually("the address is removed from the node", || {
         !test_node.node.ip("-br addr").contains("2001:db8::200")
     });

@@ -3,12 +3,12 @@
 //! All tests are independent of the backend, which is selected by the kernel (IPVS, else nftables) or by `KONTIKI_PROXY_MODE`.
 
 mod affinity;
-mod balancers;
 mod bgp;
+mod cloud_metadata;
 mod cluster;
 mod external;
 mod ipv6;
-mod metadata;
+mod load_balancers;
 mod node;
 mod policies;
 mod restart;

@@ -19,41 +19,49 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The response of a TCP server at this address.
-pub(crate) fn tcp(from: &NetworkNamespace, to: &str, timeout: Duration) -> std::io::Result<String> {
+pub(crate) fn tcp_request(
+    from: &NetworkNamespace,
+    to: &str,
+    timeout: Duration,
+) -> std::io::Result<String> {
     let to: SocketAddr = to.parse().expect("an address");
-    from.inside(move || {
+    from.run_inside(move || {
         let mut stream = TcpStream::connect_timeout(&to, timeout)?;
         exchange(&mut stream, timeout)
     })
 }
 
 /// The response of a UDP server at this address.
-pub(crate) fn udp(from: &NetworkNamespace, to: &str, timeout: Duration) -> std::io::Result<String> {
+pub(crate) fn udp_request(
+    from: &NetworkNamespace,
+    to: &str,
+    timeout: Duration,
+) -> std::io::Result<String> {
     let socket = if to.starts_with('[') {
         udp_client_at(from, Ipv6Addr::UNSPECIFIED.into())
     } else {
         udp_client(from)
     };
-    udp_from(&socket, to, timeout)
+    udp_request_from(&socket, to, timeout)
 }
 
 /// A connection that stays open.
 pub(crate) fn connect(from: &NetworkNamespace, to: &str) -> TcpStream {
     let to: SocketAddr = to.parse().expect("an address");
-    from.inside(|| TcpStream::connect_timeout(&to, TIMEOUT).expect("connects"))
+    from.run_inside(|| TcpStream::connect_timeout(&to, TIMEOUT).expect("connects"))
 }
 
 /// A UDP socket, to send several requests from the same port. The port is one that no earlier client has used, because conntrack would
 /// treat the packets as part of the earlier flow.
-pub(crate) fn udp_client(at: &NetworkNamespace) -> UdpSocket {
-    udp_client_at(at, Ipv4Addr::UNSPECIFIED.into())
+pub(crate) fn udp_client(namespace: &NetworkNamespace) -> UdpSocket {
+    udp_client_at(namespace, Ipv4Addr::UNSPECIFIED.into())
 }
 
 /// As [`udp_client`], on this address.
-pub(crate) fn udp_client_at(at: &NetworkNamespace, ip: IpAddr) -> UdpSocket {
+pub(crate) fn udp_client_at(namespace: &NetworkNamespace, ip: IpAddr) -> UdpSocket {
     static NEXT_PORT: AtomicU16 = AtomicU16::new(20_000);
     let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
-    at.inside(|| UdpSocket::bind((ip, port)).expect("a free port"))
+    namespace.run_inside(|| UdpSocket::bind((ip, port)).expect("a free port"))
 }
 
 /// Sends a byte and reads the line that comes back.
@@ -71,7 +79,11 @@ pub(crate) fn exchange(stream: &mut TcpStream, timeout: Duration) -> std::io::Re
 }
 
 /// Sends a byte from this socket and reads the answer.
-pub(crate) fn udp_from(socket: &UdpSocket, to: &str, timeout: Duration) -> std::io::Result<String> {
+pub(crate) fn udp_request_from(
+    socket: &UdpSocket,
+    to: &str,
+    timeout: Duration,
+) -> std::io::Result<String> {
     socket.set_read_timeout(Some(timeout))?;
     socket.connect(to)?;
     socket.send(b"x")?;
@@ -81,32 +93,37 @@ pub(crate) fn udp_from(socket: &UdpSocket, to: &str, timeout: Duration) -> std::
 }
 
 /// Serves TCP and UDP until the test exits. Each response contains this name and the client's address.
-pub(crate) fn serve(at: &NetworkNamespace, name: &'static str, ip: impl Into<IpAddr>, port: u16) {
+pub(crate) fn start_server(
+    namespace: &NetworkNamespace,
+    name: &'static str,
+    ip: impl Into<IpAddr>,
+    port: u16,
+) {
     let ip: IpAddr = ip.into();
-    let (listener, socket) = at.inside(|| {
+    let (listener, socket) = namespace.run_inside(|| {
         (
             TcpListener::bind((ip, port)).expect("a free port"),
             UdpSocket::bind((ip, port)).expect("a free port"),
         )
     });
-    at.thread(move || {
+    namespace.spawn_thread(move || {
         for stream in listener.incoming() {
             let mut stream = stream.expect("accepts");
             let peer = stream.peer_addr().expect("connected");
             std::thread::spawn(move || {
                 let mut byte = [0];
                 while stream.read_exact(&mut byte).is_ok() {
-                    let _gone_client = stream
+                    let _client_may_have_closed = stream
                         .write_all(format!("{name} {}\n", peer.ip().to_canonical()).as_bytes());
                 }
             });
         }
     });
-    at.thread(move || {
+    namespace.spawn_thread(move || {
         let mut buffer = [0; 16];
         loop {
             let (_, peer) = socket.recv_from(&mut buffer).expect("receives");
-            let _gone_client = socket.send_to(
+            let _client_may_have_closed = socket.send_to(
                 format!("{name} {}\n", peer.ip().to_canonical()).as_bytes(),
                 peer,
             );
@@ -127,16 +144,16 @@ pub(crate) const EXTERNAL_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 impl TestNode {
     /// Creates the namespaces and links. There are no Services yet.
     pub(crate) fn new() -> TestNode {
-        TestNode::on(BridgedHost::new(&["a", "b"]))
+        TestNode::from_host(BridgedHost::new(&["a", "b"]))
     }
 
     /// As [`TestNode::new`], with both families.
     pub(crate) fn dual_stack() -> TestNode {
         let host = BridgedHost::new(&["a", "b"]);
         host.add_ipv6();
-        let test_node = TestNode::on(host);
+        let test_node = TestNode::from_host(host);
         test_node.node.ip("route add default via 2001:db8::2");
-        test_node.node.inside(|| {
+        test_node.node.run_inside(|| {
             std::fs::write("/proc/sys/net/ipv6/icmp/ratelimit", "0").expect("a setting");
         });
         test_node.external.nft(
@@ -147,14 +164,14 @@ impl TestNode {
         test_node
     }
 
-    fn on(host: BridgedHost) -> TestNode {
+    fn from_host(host: BridgedHost) -> TestNode {
         let BridgedHost {
             host: node,
             members: pods,
             external,
         } = host;
         node.ip(&format!("route add default via {EXTERNAL_IP}"));
-        node.inside(|| {
+        node.run_inside(|| {
             // By default the kernel sends one ICMP error a second to each client.
             std::fs::write("/proc/sys/net/ipv4/icmp_ratelimit", "0").expect("a setting");
         });
@@ -171,38 +188,38 @@ impl TestNode {
     }
 
     /// The nftables rules and IPVS services of the node.
-    pub(crate) fn programmed(&self) -> String {
+    pub(crate) fn dump_rules(&self) -> String {
         // The file exists only with IPVS. Only this thread is in the namespace.
         let ipvs = || std::fs::read_to_string("/proc/thread-self/net/ip_vs").unwrap_or_default();
-        self.node.nft("list ruleset") + &self.node.inside(ipvs)
+        self.node.nft("list ruleset") + &self.node.run_inside(ipvs)
     }
 
     /// Whether rules or IPVS services have this address.
-    pub(crate) fn mentions(&self, ip: &str) -> bool {
+    pub(crate) fn rules_contain_ip(&self, ip: &str) -> bool {
         let address: Ipv4Addr = ip.parse().expect("an address");
         let as_ipvs_shows_it = format!("{:08X}:", u32::from(address));
-        let (text, end) = (self.programmed(), |c: char| !c.is_ascii_digit());
+        let (text, end) = (self.dump_rules(), |c: char| !c.is_ascii_digit());
         let found = text.match_indices(ip);
         let mut found = found.filter(|(at, _)| text[at + ip.len()..].starts_with(end));
         found.next().is_some() || text.contains(&as_ipvs_shows_it)
     }
 
     /// The number of packets to Service addresses that have left the node.
-    pub(crate) fn leaked(&self) -> u64 {
+    pub(crate) fn leaked_packet_count(&self) -> u64 {
         self.external.packet_count("ip t seen")
     }
 }
 
 /// Scales the size of a test down on slow machines, where `KONTIKI_TEST_SIZE_DIVISOR` is larger than 1.
-pub(crate) fn many(count: usize) -> usize {
+pub(crate) fn scaled_count(count: usize) -> usize {
     let divisor = std::env::var("KONTIKI_TEST_SIZE_DIVISOR").ok();
     count / divisor.map_or(1, |d| d.parse().expect("a number"))
 }
 
 /// The number of SYN packets that were sent again from this namespace.
-fn retransmitted_syns(at: &NetworkNamespace) -> u64 {
+fn retransmitted_syns(namespace: &NetworkNamespace) -> u64 {
     let read = || std::fs::read_to_string("/proc/thread-self/net/netstat").expect("readable");
-    let text = at.inside(read);
+    let text = namespace.run_inside(read);
     // A line with the names of the counters, and one with their values.
     let mut lines = text.lines().filter(|l| l.starts_with("TcpExt:"));
     let mut words = || lines.next().expect("two lines").split_whitespace();
@@ -214,7 +231,7 @@ fn retransmitted_syns(at: &NetworkNamespace) -> u64 {
     count.parse().expect("a number")
 }
 
-/// Repeats a TCP request from `client` to this address while `act` runs ([`while_running`]), and asserts that every request succeeds
+/// Repeats a TCP request from `client` to this address while `act` runs ([`repeat_while_running`]), and asserts that every request succeeds
 /// without a retransmitted SYN. Latency cannot show a lost SYN: the kernel retransmits after a second, and a busy machine can be as slow.
 pub(crate) fn assert_no_connection_fails(
     client: &NetworkNamespace,
@@ -222,13 +239,15 @@ pub(crate) fn assert_no_connection_fails(
     act: impl FnOnce() + Send,
 ) {
     let before = retransmitted_syns(client);
-    while_running(act, || drop(tcp(client, to, TIMEOUT).expect("an answer")));
+    repeat_while_running(act, || {
+        drop(tcp_request(client, to, TIMEOUT).expect("an answer"))
+    });
     let lost = retransmitted_syns(client) - before;
     assert_eq!(lost, 0, "SYN packets were lost");
 }
 
 /// Repeats `request` while `act` is running.
-pub(crate) fn while_running(act: impl FnOnce() + Send, mut request: impl FnMut()) {
+pub(crate) fn repeat_while_running(act: impl FnOnce() + Send, mut request: impl FnMut()) {
     std::thread::scope(|s| {
         let acting = s.spawn(act);
         while !acting.is_finished() {
@@ -257,12 +276,12 @@ pub(crate) fn eventually_every(pause: Duration, what: &str, mut holds: impl FnMu
 }
 
 /// Whether the packet was rejected. For UDP clients on the node itself `send` fails.
-pub(crate) fn refused(result: std::io::Result<String>) -> bool {
+pub(crate) fn is_refused(result: std::io::Result<String>) -> bool {
     matches!(result, Err(e) if matches!(e.kind(), ErrorKind::ConnectionRefused | ErrorKind::PermissionDenied))
 }
 
 /// The servers that respond to many requests, and the client addresses that they see.
-pub(crate) fn answers(
+pub(crate) fn servers_and_clients(
     mut request: impl FnMut() -> std::io::Result<String>,
 ) -> (BTreeSet<String>, BTreeSet<String>) {
     let (mut servers, mut clients) = (BTreeSet::new(), BTreeSet::new());
@@ -275,12 +294,12 @@ pub(crate) fn answers(
     (servers, clients)
 }
 
-pub(crate) fn names(names: &[&str]) -> BTreeSet<String> {
+pub(crate) fn string_set(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|&n| n.to_owned()).collect()
 }
 
 /// Connects from this port, even if its last connection has just closed.
-pub(crate) fn tcp_from(port: u16, to: &str) -> std::io::Result<TcpStream> {
+pub(crate) fn connect_from_port(port: u16, to: &str) -> std::io::Result<TcpStream> {
     let to: SocketAddr = to.parse().expect("an address");
     let socket = net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
     sockopt::set_socket_reuseaddr(&socket, true)?;

@@ -8,27 +8,33 @@ use std::net::TcpStream;
 use serde_json::json;
 
 use crate::cluster::{
-    SERVICE, TestProxy, endpoint, node_with_pods, node_with_service, service, slice_of, terminating,
+    SERVICE_ADDRESS, TestProxy, endpoint, node_with_pods, node_with_service, put_service_with_ip,
+    put_slice, terminating_endpoint,
 };
 use crate::node::{
-    SHORT_TIMEOUT, TIMEOUT, answers, connect, eventually, exchange, names, pod_ip, tcp,
+    SHORT_TIMEOUT, TIMEOUT, connect, eventually, exchange, pod_ip, servers_and_clients, string_set,
+    tcp_request,
 };
 
 #[test]
 fn the_internal_traffic_policy_local_uses_only_local_endpoints() {
     let (test_node, api) = node_with_pods();
     let local = json!({"internalTrafficPolicy": "Local"});
-    service(&api, "s", "10.96.0.20", &local);
-    let there = endpoint(pod_ip(1), "n2");
-    slice_of(&api, "s", &[endpoint(pod_ip(0), "n1"), there.clone()]);
+    put_service_with_ip(&api, "s", "10.96.0.20", &local);
+    let remote_endpoint = endpoint(pod_ip(1), "n2");
+    put_slice(
+        &api,
+        "s",
+        &[endpoint(pod_ip(0), "n1"), remote_endpoint.clone()],
+    );
     let _proxy = TestProxy::start(&test_node, &api);
     for from in [&test_node.node, &test_node.pods[1]] {
-        let (servers, _) = answers(|| tcp(from, "10.96.0.20:80", TIMEOUT));
-        assert_eq!(servers, names(&["a"]));
+        let (servers, _) = servers_and_clients(|| tcp_request(from, "10.96.0.20:80", TIMEOUT));
+        assert_eq!(servers, string_set(&["a"]));
     }
-    slice_of(&api, "s", &[there]);
+    put_slice(&api, "s", &[remote_endpoint]);
     eventually("packets are dropped without a local endpoint", || {
-        tcp(&test_node.pods[0], "10.96.0.20:80", SHORT_TIMEOUT)
+        tcp_request(&test_node.pods[0], "10.96.0.20:80", SHORT_TIMEOUT)
             .is_err_and(|e| e.kind() == ErrorKind::TimedOut)
     });
 }
@@ -36,24 +42,28 @@ fn the_internal_traffic_policy_local_uses_only_local_endpoints() {
 #[test]
 fn a_terminating_endpoint_gets_new_connections_only_if_it_is_the_last() {
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
-    let mut old = connect(&test_node.pods[1], SERVICE);
+    let mut old = connect(&test_node.pods[1], SERVICE_ADDRESS);
     let exchange_old = |s: &mut TcpStream| exchange(s, TIMEOUT).expect("an answer");
     assert!(exchange_old(&mut old).starts_with('a'));
-    slice_of(
+    put_slice(
         &api,
         "s",
-        &[terminating(pod_ip(0), "n1"), endpoint(pod_ip(1), "n1")],
+        &[
+            terminating_endpoint(pod_ip(0), "n1"),
+            endpoint(pod_ip(1), "n1"),
+        ],
     );
     eventually("new connections go elsewhere", || {
-        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
-    let (servers, _) = answers(|| tcp(&test_node.node, SERVICE, TIMEOUT));
-    assert_eq!(servers, names(&["b"]));
+    let (servers, _) =
+        servers_and_clients(|| tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT));
+    assert_eq!(servers, string_set(&["b"]));
     assert!(exchange_old(&mut old).starts_with('a'));
-    slice_of(&api, "s", &[terminating(pod_ip(0), "n1")]);
+    put_slice(&api, "s", &[terminating_endpoint(pod_ip(0), "n1")]);
     eventually(
         "the terminating endpoint serves, as it is the only one",
-        || tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('a')),
+        || tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).is_ok_and(|l| l.starts_with('a')),
     );
     assert!(exchange_old(&mut old).starts_with('a'));
 }
@@ -67,23 +77,24 @@ fn zone_hints_select_the_endpoints() {
         api.put(kontiki_api::catalogue::known::nodes(), node);
     };
     node("z1");
-    service(&api, "s", "10.96.0.20", &json!({}));
+    put_service_with_ip(&api, "s", "10.96.0.20", &json!({}));
     let mut endpoints = [0, 1].map(|i| endpoint(pod_ip(i), "n1"));
     for (e, zone) in endpoints.iter_mut().zip(["z1", "z2"]) {
         e["hints"] = json!({"forZones": [{"name": zone}]});
     }
-    slice_of(&api, "s", &endpoints);
+    put_slice(&api, "s", &endpoints);
     let _proxy = TestProxy::start(&test_node, &api);
-    let servers = || answers(|| tcp(&test_node.node, "10.96.0.20:80", TIMEOUT)).0;
+    let servers =
+        || servers_and_clients(|| tcp_request(&test_node.node, "10.96.0.20:80", TIMEOUT)).0;
     eventually("only the endpoint for zone z1 responds", || {
-        servers() == names(&["a"])
+        servers() == string_set(&["a"])
     });
     node("z2");
     eventually("only the endpoint for zone z2 responds", || {
-        servers() == names(&["b"])
+        servers() == string_set(&["b"])
     });
     node("z3");
     eventually("all endpoints respond, as no hint names zone z3", || {
-        servers() == names(&["a", "b"])
+        servers() == string_set(&["a", "b"])
     });
 }

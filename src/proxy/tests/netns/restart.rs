@@ -8,17 +8,18 @@ use kontiki_proxy::cleanup;
 use serde_json::json;
 
 use crate::cluster::{
-    SERVICE, TestProxy, config, node_with_pods, node_with_service, service, slice,
+    SERVICE_ADDRESS, TestProxy, config, node_with_pods, node_with_service, put_service_with_ip,
+    put_slice_of_pods,
 };
 use crate::node::{
-    SHORT_TIMEOUT, TIMEOUT, assert_no_connection_fails, connect, eventually, exchange, tcp,
-    udp_client, udp_from,
+    SHORT_TIMEOUT, TIMEOUT, assert_no_connection_fails, connect, eventually, exchange, tcp_request,
+    udp_client, udp_request_from,
 };
 
 #[test]
 fn connections_survive_a_restart_and_changes_of_endpoints() {
     let (test_node, api, proxy) = node_with_service(&json!({}), &[0]);
-    let mut stream = connect(&test_node.pods[1], SERVICE);
+    let mut stream = connect(&test_node.pods[1], SERVICE_ADDRESS);
     assert_eq!(
         exchange(&mut stream, TIMEOUT).expect("an answer"),
         "a 10.244.0.6"
@@ -29,7 +30,7 @@ fn connections_survive_a_restart_and_changes_of_endpoints() {
         "the connection works while no proxy runs"
     );
     assert!(
-        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok(),
+        tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).is_ok(),
         "new connections work as well"
     );
     let _proxy = TestProxy::start(&test_node, &api);
@@ -37,9 +38,9 @@ fn connections_survive_a_restart_and_changes_of_endpoints() {
         exchange(&mut stream, TIMEOUT).is_ok(),
         "a new proxy took over"
     );
-    slice(&api, "s", &[1]);
+    put_slice_of_pods(&api, "s", &[1]);
     eventually("new connections go elsewhere", || {
-        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     assert!(
         exchange(&mut stream, TIMEOUT).is_ok(),
@@ -52,17 +53,17 @@ fn no_connection_fails_while_the_proxy_restarts() {
     let (test_node, api, proxy) = node_with_service(&json!({}), &[0, 1]);
     proxy.stop();
     let restart = || (0..3).for_each(|_| TestProxy::start(&test_node, &api).stop());
-    assert_no_connection_fails(&test_node.pods[0], SERVICE, restart);
+    assert_no_connection_fails(&test_node.pods[0], SERVICE_ADDRESS, restart);
 }
 
 #[test]
 fn udp_flows_to_endpoints_removed_during_a_restart_are_deleted() {
     let (test_node, api, proxy) = node_with_service(&json!({}), &[0]);
     let socket = udp_client(&test_node.node);
-    let request = |timeout| udp_from(&socket, SERVICE, timeout);
+    let request = |timeout| udp_request_from(&socket, SERVICE_ADDRESS, timeout);
     assert!(request(TIMEOUT).expect("an answer").starts_with('a'));
     proxy.stop();
-    slice(&api, "s", &[1]);
+    put_slice_of_pods(&api, "s", &[1]);
     assert!(
         request(TIMEOUT).expect("an answer").starts_with('a'),
         "the rules stay while no proxy runs"
@@ -90,10 +91,10 @@ fn cleanup_is_idempotent_and_keeps_rules_of_other_programs() {
     };
     let (before, rules) = (links(), test_node.node.nft("list ruleset"));
     let sticky = json!({"sessionAffinity": "ClientIP"});
-    service(&api, "s", "10.96.0.20", &sticky);
-    slice(&api, "s", &[0, 1]);
+    put_service_with_ip(&api, "s", "10.96.0.20", &sticky);
+    put_slice_of_pods(&api, "s", &[0, 1]);
     TestProxy::start(&test_node, &api).stop();
-    assert!(test_node.mentions("10.96.0.20"));
+    assert!(test_node.rules_contain_ip("10.96.0.20"));
     test_node.node.block_on(|| async {
         let tasks = Tasks::default();
         let host = HostNetwork::system(&tasks).expect("a netlink socket");
@@ -107,5 +108,5 @@ fn cleanup_is_idempotent_and_keeps_rules_of_other_programs() {
     assert_eq!(test_node.node.nft("list ruleset"), rules);
     assert_eq!(links(), before);
     assert!(!test_node.node.ip("route").contains("10.96."));
-    assert!(!test_node.mentions("10.96.0.20"));
+    assert!(!test_node.rules_contain_ip("10.96.0.20"));
 }

@@ -3,24 +3,26 @@
 use kontiki_api::catalogue::known;
 use serde_json::json;
 
-use crate::cluster::{TestProxy, node_port, node_with_pods, service_object, slice};
-use crate::node::{TIMEOUT, answers, names, tcp};
+use crate::cluster::{
+    TestProxy, node_with_pods, ports_with_node_port, put_slice_of_pods, service_object,
+};
+use crate::node::{TIMEOUT, servers_and_clients, string_set, tcp_request};
 
 #[test]
 fn source_hashing_selects_the_endpoint_by_client_address() {
     let (test_node, api) = node_with_pods();
-    let more = json!({"type": "NodePort", "ports": node_port(30080)});
+    let more = json!({"type": "NodePort", "ports": ports_with_node_port(30080)});
     let mut object = service_object("s", "10.96.0.20", &more);
     object["metadata"]["annotations"] = json!({"kontiki.dev/ipvs-scheduler": "sh"});
     api.put(known::services(), object);
-    slice(&api, "s", &[0, 1]);
+    put_slice_of_pods(&api, "s", &[0, 1]);
     let _proxy = TestProxy::start(&test_node, &api);
     for (from, to) in [
         (&test_node.node, "10.96.0.20:80"),
         (&test_node.pods[0], "10.96.0.20:80"),
         (&test_node.external, "192.0.2.1:30080"),
     ] {
-        let (servers, _) = answers(|| tcp(from, to, TIMEOUT));
+        let (servers, _) = servers_and_clients(|| tcp_request(from, to, TIMEOUT));
         assert_eq!(servers.len(), 1, "{to}");
     }
 }
@@ -30,12 +32,11 @@ fn unsupported_schedulers_use_the_default() {
     let (test_node, api) = node_with_pods();
     for (i, scheduler) in ["wlc", "fastest"].into_iter().enumerate() {
         let ip = format!("10.96.0.{}", 20 + i);
-        let more =
-            json!({"type": "NodePort", "ports": node_port(30080 + u16::try_from(i).expect("two"))});
+        let more = json!({"type": "NodePort", "ports": ports_with_node_port(30080 + u16::try_from(i).expect("two"))});
         let mut object = service_object(scheduler, &ip, &more);
         object["metadata"]["annotations"] = json!({"kontiki.dev/ipvs-scheduler": scheduler});
         api.put(known::services(), object);
-        slice(&api, scheduler, &[0, 1]);
+        put_slice_of_pods(&api, scheduler, &[0, 1]);
     }
     let _proxy = TestProxy::start(&test_node, &api);
     for (from, to) in [
@@ -44,7 +45,7 @@ fn unsupported_schedulers_use_the_default() {
         (&test_node.node, "10.96.0.21:80"),
         (&test_node.external, "192.0.2.1:30081"),
     ] {
-        let (servers, _) = answers(|| tcp(from, to, TIMEOUT));
-        assert_eq!(servers, names(&["a", "b"]), "{to}");
+        let (servers, _) = servers_and_clients(|| tcp_request(from, to, TIMEOUT));
+        assert_eq!(servers, string_set(&["a", "b"]), "{to}");
     }
 }

@@ -8,7 +8,7 @@ use rustix::net::sockopt::{self, Timeout};
 use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketType, ipproto};
 use serde_json::json;
 
-use crate::cluster::{TestProxy, endpoint, node_with_pods, service, slice_of};
+use crate::cluster::{TestProxy, endpoint, node_with_pods, put_service_with_ip, put_slice};
 use crate::node::{TIMEOUT, pod_ip};
 
 const IP_HEADER_BYTES: usize = 20;
@@ -26,7 +26,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
 }
 
 /// A packet with an INIT chunk, the first one of an association.
-fn init(from: u16, to: u16) -> Vec<u8> {
+fn init_packet(from: u16, to: u16) -> Vec<u8> {
     let mut packet = Vec::new();
     packet.extend(from.to_be_bytes());
     packet.extend(to.to_be_bytes());
@@ -39,7 +39,7 @@ fn init(from: u16, to: u16) -> Vec<u8> {
     packet
 }
 
-fn raw() -> OwnedFd {
+fn raw_sctp_socket() -> OwnedFd {
     net::socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::SCTP)).expect("a raw socket")
 }
 
@@ -47,14 +47,20 @@ fn raw() -> OwnedFd {
 fn sctp_packets_are_forwarded() {
     let (test_node, api) = node_with_pods();
     let ports = json!({"ports": [{"name": "s", "protocol": "SCTP", "port": 80}]});
-    service(&api, "s", "10.96.0.20", &ports);
-    slice_of(&api, "s", &[endpoint(pod_ip(0), "n1")]);
+    put_service_with_ip(&api, "s", "10.96.0.20", &ports);
+    put_slice(&api, "s", &[endpoint(pod_ip(0), "n1")]);
     let _proxy = TestProxy::start(&test_node, &api);
-    let server = test_node.pods[0].inside(raw);
+    let server = test_node.pods[0].run_inside(raw_sctp_socket);
     sockopt::set_socket_timeout(&server, Timeout::Recv, Some(TIMEOUT)).expect("a setting");
-    test_node.pods[1].inside(|| {
+    test_node.pods[1].run_inside(|| {
         let to = SocketAddr::from((Ipv4Addr::new(10, 96, 0, 20), 0));
-        net::sendto(raw(), &init(4000, 80), SendFlags::empty(), &to).expect("it is sent");
+        net::sendto(
+            raw_sctp_socket(),
+            &init_packet(4000, 80),
+            SendFlags::empty(),
+            &to,
+        )
+        .expect("it is sent");
     });
     let mut packet = [0; 256];
     let (read, _) = net::recv(&server, &mut packet, RecvFlags::empty()).expect("it arrives");

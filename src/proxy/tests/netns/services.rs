@@ -10,35 +10,42 @@ use kontiki_api::catalogue::known;
 use serde_json::json;
 
 use crate::cluster::{
-    DNS, SERVICE, TestProxy, endpoint, node_port, node_with_pods, node_with_service, service,
-    slice, slice_of,
+    DNS_IP, SERVICE_ADDRESS, TestProxy, endpoint, node_with_pods, node_with_service,
+    ports_with_node_port, put_service_with_ip, put_slice, put_slice_of_pods,
 };
 use crate::node::{
-    NODE_IP, SHORT_TIMEOUT, TIMEOUT, TestNode, answers, assert_no_connection_fails, eventually,
-    names, pod_ip, refused, serve, tcp, udp, udp_client, udp_from,
+    NODE_IP, SHORT_TIMEOUT, TIMEOUT, TestNode, assert_no_connection_fails, eventually, is_refused,
+    pod_ip, servers_and_clients, start_server, string_set, tcp_request, udp_client, udp_request,
+    udp_request_from,
 };
 
 #[test]
 fn cluster_ips_forward_to_all_endpoints() {
-    let (m, _, _proxy) = node_with_service(&json!({}), &[0, 1]);
-    let (servers, clients) = answers(|| tcp(&m.node, SERVICE, TIMEOUT));
-    assert_eq!(servers, names(&["a", "b"]));
-    assert_eq!(clients, names(&["10.244.0.1"]), "the address of the bridge");
-    let (servers, clients) = answers(|| udp(&m.node, SERVICE, TIMEOUT));
+    let (test_node, _, _proxy) = node_with_service(&json!({}), &[0, 1]);
+    let (servers, clients) =
+        servers_and_clients(|| tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT));
+    assert_eq!(servers, string_set(&["a", "b"]));
+    assert_eq!(
+        clients,
+        string_set(&["10.244.0.1"]),
+        "the address of the bridge"
+    );
+    let (servers, clients) =
+        servers_and_clients(|| udp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT));
     assert_eq!(
         (servers, clients),
-        (names(&["a", "b"]), names(&["10.244.0.1"]))
+        (string_set(&["a", "b"]), string_set(&["10.244.0.1"]))
     );
     // Connections from a pod are masqueraded only if the endpoint is the pod itself.
     for request in [
-        |m: &TestNode| tcp(&m.pods[0], SERVICE, TIMEOUT),
-        |m: &TestNode| udp(&m.pods[0], SERVICE, TIMEOUT),
+        |test_node: &TestNode| tcp_request(&test_node.pods[0], SERVICE_ADDRESS, TIMEOUT),
+        |test_node: &TestNode| udp_request(&test_node.pods[0], SERVICE_ADDRESS, TIMEOUT),
     ] {
         let mut responses = std::collections::BTreeSet::new();
         for _ in 0..24 {
-            responses.insert(request(&m).expect("an answer"));
+            responses.insert(request(&test_node).expect("an answer"));
         }
-        assert_eq!(responses, names(&["a 10.244.0.1", "b 10.244.0.5"]));
+        assert_eq!(responses, string_set(&["a 10.244.0.1", "b 10.244.0.5"]));
     }
 }
 
@@ -46,23 +53,23 @@ fn cluster_ips_forward_to_all_endpoints() {
 fn changes_are_programmed_and_removed_services_are_rejected() {
     let (test_node, api) = node_with_pods();
     let _proxy = TestProxy::start(&test_node, &api);
-    service(&api, "s", "10.96.0.20", &json!({}));
-    slice(&api, "s", &[0]);
+    put_service_with_ip(&api, "s", "10.96.0.20", &json!({}));
+    put_slice_of_pods(&api, "s", &[0]);
     let start = Instant::now();
     eventually("the new service answers", || {
-        tcp(&test_node.node, "10.96.0.20:80", TIMEOUT).is_ok_and(|l| l.starts_with('a'))
+        tcp_request(&test_node.node, "10.96.0.20:80", TIMEOUT).is_ok_and(|l| l.starts_with('a'))
     });
     eprintln!("from the change to an answer: {:?}", start.elapsed());
-    slice(&api, "s", &[1]);
+    put_slice_of_pods(&api, "s", &[1]);
     eventually("the new endpoint answers", || {
-        tcp(&test_node.node, "10.96.0.20:80", TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp_request(&test_node.node, "10.96.0.20:80", TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     api.remove(known::services(), "default", "s");
     eventually("the service is gone", || {
-        refused(tcp(&test_node.node, "10.96.0.20:80", TIMEOUT))
+        is_refused(tcp_request(&test_node.node, "10.96.0.20:80", TIMEOUT))
     });
     eventually("no rule has the Service's address", || {
-        !test_node.mentions("10.96.0.20")
+        !test_node.rules_contain_ip("10.96.0.20")
     });
 }
 
@@ -71,31 +78,30 @@ fn no_connection_fails_while_endpoints_change() {
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0, 1]);
     let change = || {
         for (stays, leaves) in [(0, 1), (1, 0)] {
-            slice(&api, "s", &[stays]);
+            put_slice_of_pods(&api, "s", &[stays]);
             let removed_ip = pod_ip(leaves).to_string();
             eventually("the endpoint is removed", || {
-                !test_node.mentions(&removed_ip)
+                !test_node.rules_contain_ip(&removed_ip)
             });
-            slice(&api, "s", &[0, 1]);
+            put_slice_of_pods(&api, "s", &[0, 1]);
             eventually("the endpoint is programmed again", || {
-                test_node.mentions(&removed_ip)
+                test_node.rules_contain_ip(&removed_ip)
             });
         }
     };
-    assert_no_connection_fails(&test_node.pods[0], SERVICE, change);
+    assert_no_connection_fails(&test_node.pods[0], SERVICE_ADDRESS, change);
 }
 
 #[test]
 fn packets_without_an_endpoint_are_rejected_and_never_leave_the_node() {
     let (test_node, api) = node_with_pods();
     // Without a proxy such packets leave the node.
-    udp(&test_node.pods[0], "10.96.77.1:9", SHORT_TIMEOUT).expect_err("no response");
-    udp(&test_node.node, "10.96.77.2:9", SHORT_TIMEOUT).expect_err("no response");
-    assert_eq!(test_node.leaked(), 2);
+    udp_request(&test_node.pods[0], "10.96.77.1:9", SHORT_TIMEOUT).expect_err("no response");
+    udp_request(&test_node.node, "10.96.77.2:9", SHORT_TIMEOUT).expect_err("no response");
+    assert_eq!(test_node.leaked_packet_count(), 2);
 
-    let open =
-        json!({"type": "NodePort", "externalIPs": ["198.51.100.9"], "ports": node_port(30080)});
-    service(&api, "s", "10.96.0.20", &open);
+    let node_port_spec = json!({"type": "NodePort", "externalIPs": ["198.51.100.9"], "ports": ports_with_node_port(30080)});
+    put_service_with_ip(&api, "s", "10.96.0.20", &node_port_spec);
     let proxy = TestProxy::start(&test_node, &api);
     let all_refused = || {
         for to in [
@@ -105,22 +111,28 @@ fn packets_without_an_endpoint_are_rejected_and_never_leave_the_node() {
             "10.111.255.255:443",
         ] {
             for from in [&test_node.node, &test_node.pods[0]] {
-                assert!(refused(tcp(from, to, TIMEOUT)), "TCP to {to}");
-                assert!(refused(udp(from, to, TIMEOUT)), "UDP to {to}");
+                assert!(is_refused(tcp_request(from, to, TIMEOUT)), "TCP to {to}");
+                assert!(is_refused(udp_request(from, to, TIMEOUT)), "UDP to {to}");
             }
         }
     };
     all_refused();
     for to in ["192.0.2.1:30080", "198.51.100.9:80"] {
-        assert!(refused(tcp(&test_node.pods[0], to, TIMEOUT)), "TCP to {to}");
-        assert!(refused(udp(&test_node.pods[0], to, TIMEOUT)), "UDP to {to}");
+        assert!(
+            is_refused(tcp_request(&test_node.pods[0], to, TIMEOUT)),
+            "TCP to {to}"
+        );
+        assert!(
+            is_refused(udp_request(&test_node.pods[0], to, TIMEOUT)),
+            "UDP to {to}"
+        );
     }
-    assert!(refused(tcp(
+    assert!(is_refused(tcp_request(
         &test_node.external,
         "192.0.2.1:30080",
         TIMEOUT
     )));
-    assert_eq!(test_node.leaked(), 2);
+    assert_eq!(test_node.leaked_packet_count(), 2);
 
     // Packets are also rejected without a running proxy, and after all Services were removed.
     proxy.stop();
@@ -128,17 +140,17 @@ fn packets_without_an_endpoint_are_rejected_and_never_leave_the_node() {
     api.remove(known::services(), "default", "s");
     let _proxy = TestProxy::start(&test_node, &api);
     all_refused();
-    assert_eq!(test_node.leaked(), 2);
+    assert_eq!(test_node.leaked_packet_count(), 2);
 }
 
 #[test]
 fn the_node_itself_can_be_an_endpoint() {
     let (test_node, api) = node_with_pods();
-    serve(&test_node.node, "host", NODE_IP, 8080);
-    service(&api, "kubernetes", "10.96.0.1", &json!({}));
-    slice_of(&api, "kubernetes", &[endpoint(NODE_IP, "n1")]);
+    start_server(&test_node.node, "host", NODE_IP, 8080);
+    put_service_with_ip(&api, "kubernetes", "10.96.0.1", &json!({}));
+    put_slice(&api, "kubernetes", &[endpoint(NODE_IP, "n1")]);
     let _proxy = TestProxy::start(&test_node, &api);
-    for request in [tcp, udp] {
+    for request in [tcp_request, udp_request] {
         assert_eq!(
             request(&test_node.pods[0], "10.96.0.1:80", TIMEOUT).expect("an answer"),
             "host 10.244.0.5"
@@ -150,7 +162,7 @@ fn the_node_itself_can_be_an_endpoint() {
 #[test]
 fn only_the_configured_ports_of_local_service_addresses_are_reachable() {
     let (test_node, api) = node_with_pods();
-    service(
+    put_service_with_ip(
         &api,
         "dns",
         "10.96.0.10",
@@ -159,32 +171,33 @@ fn only_the_configured_ports_of_local_service_addresses_are_reachable() {
     );
     let _proxy = TestProxy::start(&test_node, &api);
     for from in [&test_node.node, &test_node.pods[0]] {
-        let unheard = udp(from, "10.96.0.10:53", SHORT_TIMEOUT).expect_err("no endpoint yet");
+        let timeout_error =
+            udp_request(from, "10.96.0.10:53", SHORT_TIMEOUT).expect_err("no endpoint yet");
         assert_eq!(
-            unheard.kind(),
+            timeout_error.kind(),
             ErrorKind::WouldBlock,
             "no ICMP error, so that the client can retry"
         );
-        assert!(refused(udp(from, "10.96.0.10:9153", TIMEOUT)));
+        assert!(is_refused(udp_request(from, "10.96.0.10:9153", TIMEOUT)));
     }
-    serve(&test_node.node, "dns", DNS, 53);
-    serve(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
+    start_server(&test_node.node, "dns", DNS_IP, 53);
+    start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
     for from in [&test_node.node, &test_node.pods[0]] {
-        for request in [tcp, udp] {
+        for request in [tcp_request, udp_request] {
             let answer = request(from, "10.96.0.10:53", TIMEOUT).expect("an answer");
             assert!(answer.starts_with("dns"), "{answer}");
         }
         for port in [22, 9153] {
             let to = format!("10.96.0.10:{port}");
-            assert!(refused(tcp(from, &to, TIMEOUT)), "port {port}");
+            assert!(is_refused(tcp_request(from, &to, TIMEOUT)), "port {port}");
         }
     }
     assert_eq!(
-        udp(&test_node.pods[0], "10.96.0.10:53", TIMEOUT).expect("an answer"),
+        udp_request(&test_node.pods[0], "10.96.0.10:53", TIMEOUT).expect("an answer"),
         "dns 10.244.0.5"
     );
     assert!(
-        tcp(&test_node.pods[0], "10.244.0.1:22", TIMEOUT).is_ok(),
+        tcp_request(&test_node.pods[0], "10.244.0.1:22", TIMEOUT).is_ok(),
         "the node's port is reachable on the node's own address"
     );
 }
@@ -193,14 +206,14 @@ fn only_the_configured_ports_of_local_service_addresses_are_reachable() {
 fn udp_flows_to_removed_endpoints_are_deleted() {
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
     let socket = udp_client(&test_node.node);
-    let request = |timeout| udp_from(&socket, SERVICE, timeout);
+    let request = |timeout| udp_request_from(&socket, SERVICE_ADDRESS, timeout);
     assert!(request(TIMEOUT).expect("an answer").starts_with('a'));
-    slice(&api, "s", &[1]);
+    put_slice_of_pods(&api, "s", &[1]);
     eventually("the same socket reaches the new endpoint", || {
         request(SHORT_TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     // A named target port can have another number on the same address.
-    serve(&test_node.pods[1], "moved", Ipv4Addr::UNSPECIFIED, 8081);
+    start_server(&test_node.pods[1], "moved", Ipv4Addr::UNSPECIFIED, 8081);
     api.put(known::endpointslices(), json!({
         "metadata": {"name": "s-1", "namespace": "default", "labels": {"kubernetes.io/service-name": "s"}},
         "addressType": "IPv4", "endpoints": [endpoint(pod_ip(1), "n1")],
@@ -213,9 +226,9 @@ fn udp_flows_to_removed_endpoints_are_deleted() {
 #[test]
 fn invalid_slices_do_not_affect_other_services() {
     let (test_node, api) = node_with_pods();
-    serve(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 8080);
-    service(&api, "s", "10.96.0.20", &json!({}));
-    service(&api, "t", "10.96.0.21", &json!({}));
+    start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 8080);
+    put_service_with_ip(&api, "s", "10.96.0.20", &json!({}));
+    put_service_with_ip(&api, "t", "10.96.0.21", &json!({}));
     let garbage = [
         "10.96.0.20",
         "10.96.0.21",
@@ -228,13 +241,14 @@ fn invalid_slices_do_not_affect_other_services() {
     ];
     let mut all: Vec<_> = garbage.iter().map(|a| endpoint(a, "n1")).collect();
     all.extend([0, 0, 1].map(|i| endpoint(pod_ip(i), "n1")));
-    slice_of(&api, "s", &all);
-    slice(&api, "t", &[1]);
+    put_slice(&api, "s", &all);
+    put_slice_of_pods(&api, "t", &[1]);
     let _proxy = TestProxy::start(&test_node, &api);
-    for request in [tcp, udp] {
-        let (servers, _) = answers(|| request(&test_node.pods[1], "10.96.0.20:80", TIMEOUT));
-        assert_eq!(servers, names(&["a", "b"]));
+    for request in [tcp_request, udp_request] {
+        let (servers, _) =
+            servers_and_clients(|| request(&test_node.pods[1], "10.96.0.20:80", TIMEOUT));
+        assert_eq!(servers, string_set(&["a", "b"]));
         assert!(request(&test_node.pods[0], "10.96.0.21:80", TIMEOUT).is_ok());
     }
-    assert!(tcp(&test_node.external, "192.0.2.1:8080", TIMEOUT).is_ok());
+    assert!(tcp_request(&test_node.external, "192.0.2.1:8080", TIMEOUT).is_ok());
 }

@@ -10,12 +10,13 @@ use kontiki_api::catalogue::known;
 use serde_json::json;
 
 use crate::cluster::{
-    SERVICE, TestProxy, balanced, endpoint, node_port, node_with_pods, node_with_service, service,
-    slice, slice_of, terminating,
+    SERVICE_ADDRESS, TestProxy, endpoint, node_with_pods, node_with_service, ports_with_node_port,
+    put_load_balancer, put_service_with_ip, put_slice, put_slice_of_pods, terminating_endpoint,
 };
 use crate::node::{
-    SHORT_TIMEOUT, TIMEOUT, answers, connect, eventually, eventually_every, exchange, names,
-    pod_ip, refused, serve, tcp, tcp_from, udp, udp_client, udp_from,
+    SHORT_TIMEOUT, TIMEOUT, connect, connect_from_port, eventually, eventually_every, exchange,
+    is_refused, pod_ip, servers_and_clients, start_server, string_set, tcp_request, udp_client,
+    udp_request, udp_request_from,
 };
 
 /// #72236: Service addresses were assigned to the node, so that host ports were reachable on them.
@@ -26,34 +27,36 @@ fn host_ports_are_not_reachable_on_service_addresses() {
     test_node
         .external
         .ip("route add 198.51.100.0/24 via 192.0.2.1");
-    serve(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
+    start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
     for from in [&test_node.node, &test_node.pods[0]] {
-        assert!(refused(tcp(from, "10.96.0.20:22", TIMEOUT)));
-        assert!(refused(udp(from, "10.96.0.20:22", TIMEOUT)));
+        assert!(is_refused(tcp_request(from, "10.96.0.20:22", TIMEOUT)));
+        assert!(is_refused(udp_request(from, "10.96.0.20:22", TIMEOUT)));
     }
-    assert!(tcp(&test_node.external, "198.51.100.1:80", TIMEOUT).is_ok());
-    assert!(tcp(&test_node.external, "198.51.100.1:22", SHORT_TIMEOUT).is_err());
+    assert!(tcp_request(&test_node.external, "198.51.100.1:80", TIMEOUT).is_ok());
+    assert!(tcp_request(&test_node.external, "198.51.100.1:22", SHORT_TIMEOUT).is_err());
 }
 
 /// #127410: removing the Service removed the address of the node.
 #[test]
 fn a_service_with_the_address_of_the_node_does_not_disconnect_it() {
     let (test_node, api) = node_with_pods();
-    serve(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
+    start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
     let _proxy = TestProxy::start(&test_node, &api);
     let addresses = test_node.node.ip("-br addr show dev out0");
-    let host_answers =
-        || tcp(&test_node.external, "192.0.2.1:22", TIMEOUT).is_ok_and(|l| l.starts_with("host"));
+    let host_answers = || {
+        tcp_request(&test_node.external, "192.0.2.1:22", TIMEOUT)
+            .is_ok_and(|l| l.starts_with("host"))
+    };
     let external = json!({"externalIPs": ["192.0.2.1"]});
-    service(&api, "s", "10.96.0.20", &external);
-    slice(&api, "s", &[0]);
+    put_service_with_ip(&api, "s", "10.96.0.20", &external);
+    put_slice_of_pods(&api, "s", &[0]);
     eventually("the service answers", || {
-        tcp(&test_node.external, "192.0.2.1:80", TIMEOUT).is_ok()
+        tcp_request(&test_node.external, "192.0.2.1:80", TIMEOUT).is_ok()
     });
     assert!(host_answers());
     api.remove(known::services(), "default", "s");
     eventually("the service is gone", || {
-        tcp(&test_node.external, "192.0.2.1:80", SHORT_TIMEOUT).is_err()
+        tcp_request(&test_node.external, "192.0.2.1:80", SHORT_TIMEOUT).is_err()
     });
     assert!(host_answers());
     assert_eq!(test_node.node.ip("-br addr show dev out0"), addresses);
@@ -68,12 +71,12 @@ fn the_node_sends_no_arp_for_service_addresses() {
     test_node.external.ip("route add 198.51.100.0/24 dev eth0");
     for ip in ["10.96.0.20", "10.96.0.10", "198.51.100.1"] {
         let to = format!("{ip}:80");
-        udp(&test_node.external, &to, SHORT_TIMEOUT).expect_err("no endpoint");
+        udp_request(&test_node.external, &to, SHORT_TIMEOUT).expect_err("no endpoint");
         let neighbour = test_node.external.ip(&format!("neigh show {ip}"));
         assert!(!neighbour.contains("lladdr"), "{neighbour}");
     }
     // ARP requests of the node do not have such an address as source either.
-    assert!(tcp(&test_node.external, "192.0.2.1:22", TIMEOUT).is_err());
+    assert!(tcp_request(&test_node.external, "192.0.2.1:22", TIMEOUT).is_err());
     assert!(
         test_node
             .external
@@ -94,13 +97,13 @@ fn load_balancer_addresses_are_reachable_from_the_node() {
         } else {
             "10.96.0.21"
         };
-        balanced(&api, &name, cluster_ip, ip, &more);
-        slice_of(&api, &name, &[endpoint(pod_ip(1), "n2")]);
+        put_load_balancer(&api, &name, cluster_ip, ip, &more);
+        put_slice(&api, &name, &[endpoint(pod_ip(1), "n2")]);
     }
     let _proxy = TestProxy::start(&test_node, &api);
     for to in ["198.51.100.2:80", "198.51.100.3:80"] {
         for from in [&test_node.node, &test_node.pods[0]] {
-            assert!(tcp(from, to, TIMEOUT).is_ok_and(|l| l.starts_with('b')));
+            assert!(tcp_request(from, to, TIMEOUT).is_ok_and(|l| l.starts_with('b')));
         }
     }
 }
@@ -108,8 +111,8 @@ fn load_balancer_addresses_are_reachable_from_the_node() {
 /// #98465: node ports did not work with a host firewall.
 #[test]
 fn node_ports_work_with_a_restrictive_host_firewall() {
-    let open = json!({"type": "NodePort", "ports": node_port(30080)});
-    let (test_node, _, _proxy) = node_with_service(&open, &[0]);
+    let node_port_spec = json!({"type": "NodePort", "ports": ports_with_node_port(30080)});
+    let (test_node, _, _proxy) = node_with_service(&node_port_spec, &[0]);
     test_node.node.nft("add table ip firewall");
     test_node
         .node
@@ -117,8 +120,8 @@ fn node_ports_work_with_a_restrictive_host_firewall() {
     test_node
         .node
         .nft("add rule ip firewall input ct state established,related accept");
-    assert!(tcp(&test_node.external, "192.0.2.1:30080", TIMEOUT).is_ok());
-    assert!(udp(&test_node.external, "192.0.2.1:30080", TIMEOUT).is_ok());
+    assert!(tcp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT).is_ok());
+    assert!(udp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT).is_ok());
 }
 
 /// #81775: a reused client port was forwarded to a removed pod, or its first packet was dropped.
@@ -135,43 +138,43 @@ fn reused_client_ports_connect_at_once() {
         ));
     }
     let request = || {
-        test_node.pods[1].inside(|| {
-            let mut stream = tcp_from(4000, SERVICE).expect("connects");
+        test_node.pods[1].run_inside(|| {
+            let mut stream = connect_from_port(4000, SERVICE_ADDRESS).expect("connects");
             exchange(&mut stream, TIMEOUT).expect("an answer")
         })
     };
     for _ in 0..5 {
         assert!(request().starts_with('a'));
     }
-    slice(&api, "s", &[1]);
+    put_slice_of_pods(&api, "s", &[1]);
     eventually("other clients are served by the new endpoint", || {
-        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     assert!(request().starts_with('b'));
-    let [came, went] =
+    let [syns_in, syns_out] =
         ["came", "went"].map(|chain| test_node.node.packet_count(&format!("ip t {chain}")));
-    assert!(came >= 6, "{came}");
-    assert_eq!(went, came, "no SYN packet was dropped");
+    assert!(syns_in >= 6, "{syns_in}");
+    assert_eq!(syns_out, syns_in, "no SYN packet was dropped");
 }
 
 /// #57841, #99162, #71894: removing an endpoint or Service broke existing connections, or later ones timed out.
 #[test]
 fn removed_endpoints_and_services_do_not_break_connections() {
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
-    let mut old = connect(&test_node.pods[1], SERVICE);
+    let mut old = connect(&test_node.pods[1], SERVICE_ADDRESS);
     assert!(exchange(&mut old, TIMEOUT).is_ok());
-    slice(&api, "s", &[1]);
+    put_slice_of_pods(&api, "s", &[1]);
     eventually("new connections go elsewhere", || {
-        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     assert!(exchange(&mut old, TIMEOUT).is_ok_and(|l| l.starts_with('a')));
     api.remove(known::services(), "default", "s");
     eventually("the service refuses", || {
-        refused(tcp(&test_node.pods[1], SERVICE, TIMEOUT))
+        is_refused(tcp_request(&test_node.pods[1], SERVICE_ADDRESS, TIMEOUT))
     });
-    service(&api, "s", "10.96.0.20", &json!({}));
+    put_service_with_ip(&api, "s", "10.96.0.20", &json!({}));
     eventually("the service is back", || {
-        tcp(&test_node.pods[0], SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp_request(&test_node.pods[0], SERVICE_ADDRESS, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
 }
 
@@ -180,16 +183,20 @@ fn removed_endpoints_and_services_do_not_break_connections() {
 fn new_connections_avoid_terminating_endpoints() {
     let sticky = json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 3600}}});
     let (test_node, api, _proxy) = node_with_service(&sticky, &[0]);
-    let mut old = connect(&test_node.node, SERVICE);
+    let mut old = connect(&test_node.node, SERVICE_ADDRESS);
     assert!(exchange(&mut old, TIMEOUT).is_ok());
-    let both = [terminating(pod_ip(0), "n1"), endpoint(pod_ip(1), "n1")];
-    slice_of(&api, "s", &both);
+    let both = [
+        terminating_endpoint(pod_ip(0), "n1"),
+        endpoint(pod_ip(1), "n1"),
+    ];
+    put_slice(&api, "s", &both);
     eventually("new connections go elsewhere", || {
-        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     assert!(exchange(&mut old, TIMEOUT).is_ok_and(|l| l.starts_with('a')));
-    let (servers, _) = answers(|| tcp(&test_node.node, SERVICE, TIMEOUT));
-    assert_eq!(servers, names(&["b"]));
+    let (servers, _) =
+        servers_and_clients(|| tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT));
+    assert_eq!(servers, string_set(&["b"]));
 }
 
 /// #76664: endpoints of UDP services stayed in the kernel forever.
@@ -197,11 +204,11 @@ fn new_connections_avoid_terminating_endpoints() {
 fn removed_udp_endpoints_are_deleted_from_the_kernel() {
     let only_udp = json!({"ports": [{"name": "u", "protocol": "UDP", "port": 80}]});
     let (test_node, api, _proxy) = node_with_service(&only_udp, &[0]);
-    assert!(udp(&test_node.pods[1], SERVICE, TIMEOUT).is_ok());
-    assert!(test_node.mentions("10.244.0.5"));
-    slice(&api, "s", &[1]);
+    assert!(udp_request(&test_node.pods[1], SERVICE_ADDRESS, TIMEOUT).is_ok());
+    assert!(test_node.rules_contain_ip("10.244.0.5"));
+    put_slice_of_pods(&api, "s", &[1]);
     eventually("the endpoint is removed from the kernel", || {
-        !test_node.mentions("10.244.0.5")
+        !test_node.rules_contain_ip("10.244.0.5")
     });
 }
 
@@ -209,17 +216,17 @@ fn removed_udp_endpoints_are_deleted_from_the_kernel() {
 #[test]
 fn udp_timeouts_follow_the_sysctl() {
     let (test_node, api) = node_with_pods();
-    test_node.node.inside(|| {
+    test_node.node.run_inside(|| {
         for name in ["udp_timeout", "udp_timeout_stream"] {
             let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
             std::fs::write(path, "1").expect("a setting");
         }
     });
-    service(&api, "s", "10.96.0.20", &json!({}));
-    slice(&api, "s", &[0, 1]);
+    put_service_with_ip(&api, "s", "10.96.0.20", &json!({}));
+    put_slice_of_pods(&api, "s", &[0, 1]);
     let _proxy = TestProxy::start(&test_node, &api);
     let socket = udp_client(&test_node.node);
-    let request = || udp_from(&socket, SERVICE, TIMEOUT).expect("an answer");
+    let request = || udp_request_from(&socket, SERVICE_ADDRESS, TIMEOUT).expect("an answer");
     let first = request();
     let longer = Duration::from_millis(2500);
     eventually_every(longer, "another endpoint answers", || request() != first);
@@ -231,11 +238,13 @@ fn a_restarted_pod_with_another_address_is_used() {
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
     test_node.pods[0].ip("addr add 10.244.0.77/24 dev eth0");
     for ip in ["10.244.0.77", "10.244.0.5", "10.244.0.77"] {
-        slice_of(&api, "s", &[endpoint(ip, "n1")]);
-        eventually("the new address is programmed", || test_node.mentions(ip));
-        assert!(tcp(&test_node.node, SERVICE, TIMEOUT).is_ok());
+        put_slice(&api, "s", &[endpoint(ip, "n1")]);
+        eventually("the new address is programmed", || {
+            test_node.rules_contain_ip(ip)
+        });
+        assert!(tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).is_ok());
     }
     eventually("the old address is removed", || {
-        !test_node.mentions("10.244.0.5")
+        !test_node.rules_contain_ip("10.244.0.5")
     });
 }

@@ -31,7 +31,7 @@ impl View for ResourceClaim {
 
 impl ResourceClaim {
     /// The allocated devices.
-    pub fn devices(&self) -> &[AllocatedDevice] {
+    pub fn allocated_devices(&self) -> &[AllocatedDevice] {
         let allocation = self.status.allocation.as_ref();
         allocation.map_or(&[], |a| &a.devices.results)
     }

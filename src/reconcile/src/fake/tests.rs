@@ -26,7 +26,7 @@ async fn writes_check_preconditions_and_raise_generation_and_revision() {
     let fake = FakeApi::default();
     let client = Client::new(fake.api(), "test");
     let r = known::deployments();
-    let made = client
+    let created = client
         .create(
             r,
             "ns",
@@ -36,7 +36,7 @@ async fn writes_check_preconditions_and_raise_generation_and_revision() {
         .expect("new");
     assert!(
         client
-            .create(r, "ns", &made)
+            .create(r, "ns", &created)
             .await
             .expect_err("twice")
             .is_already_exists()

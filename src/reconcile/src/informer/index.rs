@@ -77,13 +77,13 @@ mod tests {
             index.add("v".into(), &key(name));
         }
         assert_eq!(names(&index), ["a", "b", "c"]);
-        for (gone, left) in [
+        for (removed, remaining) in [
             ("b", vec!["a", "c"]),
             ("x", vec!["a", "c"]),
             ("a", vec!["c"]),
         ] {
-            index.remove("v", &key(gone));
-            assert_eq!(names(&index), left);
+            index.remove("v", &key(removed));
+            assert_eq!(names(&index), remaining);
         }
         index.remove("v", &key("c"));
         index.add("v".into(), &key("d"));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use kontiki_api::{Reason, Resource};
-use kontiki_base::{Backoff, Tasks, chain};
+use kontiki_base::{Backoff, Tasks, error_chain};
 
 use super::{Informer, Selection, View};
 use crate::api::{Api, CallError, ListParams, WatchEvent, WatchParams};
@@ -71,22 +71,22 @@ impl<V: View> Informer<V> {
                 Ok(()) => backoff.reset(),
                 Err(e) => {
                     let expired = e
-                        .refusal()
+                        .api_error()
                         .is_some_and(|e| matches!(e.reason(), Reason::Expired | Reason::Gone));
                     if expired {
                         revision.clear();
                     }
                     tracing::debug!(
                         resource = resource.plural,
-                        error = chain(&e),
+                        error = error_chain(&e),
                         "list and watch failed; retrying"
                     );
-                    let delay = if selection.optional && e.is_not_found() {
+                    let delay = if selection.tolerate_unserved && e.is_not_found() {
                         // Only a list resets `delivered_revision` when the resource is served again.
                         revision.clear();
                         self.0.synced.send_replace(true);
                         // A resource that is not served has no changes, so waits for any revision return at once.
-                        self.0.delivered.send_replace(u64::MAX);
+                        self.0.delivered_revision.send_replace(u64::MAX);
                         ABSENT_RETRY_INTERVAL
                     } else {
                         backoff.next_delay()
@@ -147,7 +147,7 @@ impl<V: View> Informer<V> {
             .collect();
         let list_revision = revision.parse().unwrap_or(0);
         // While the resource was not served, every revision counted as delivered.
-        self.0.delivered.send_if_modified(|delivered| {
+        self.0.delivered_revision.send_if_modified(|delivered| {
             let was_absent = *delivered == u64::MAX;
             if was_absent {
                 *delivered = 0;
@@ -155,10 +155,10 @@ impl<V: View> Informer<V> {
             was_absent
         });
         for key in removed {
-            self.apply_watched_deletion(&key, list_revision);
+            self.apply_watch_deletion(&key, list_revision);
         }
         for v in observed {
-            self.apply_watched(v);
+            self.apply_watch_event(v);
         }
         self.advance_to(list_revision);
         self.0.synced.send_replace(true);
@@ -184,7 +184,7 @@ impl<V: View> Informer<V> {
                 WatchEvent::Added(b) | WatchEvent::Modified(b) => match decode::<V>(resource, &b) {
                     Ok(v) => {
                         revision.clone_from(&v.metadata().resource_version);
-                        self.apply_watched(v);
+                        self.apply_watch_event(v);
                     }
                     // The last decodable state is kept, as the object still exists.
                     Err(identity) => *revision = identity.resource_version,
@@ -192,7 +192,7 @@ impl<V: View> Informer<V> {
                 WatchEvent::Deleted(b) => {
                     let identity = ObjectIdentity::from_json(&b);
                     let deleted_revision = identity.resource_version.parse().unwrap_or(0);
-                    self.apply_watched_deletion(
+                    self.apply_watch_deletion(
                         &(identity.namespace, identity.name),
                         deleted_revision,
                     );

@@ -66,7 +66,7 @@ fn handlers_and_indexes_follow_every_change() {
     assert_eq!(*observed.lock(), want.map(|(k, n)| (k, n.to_owned())));
 }
 
-fn at(mut t: Thing, revision: u64) -> Thing {
+fn with_revision(mut t: Thing, revision: u64) -> Thing {
     t.metadata.resource_version = revision.to_string();
     t
 }
@@ -74,8 +74,8 @@ fn at(mut t: Thing, revision: u64) -> Thing {
 #[test]
 fn own_writes_are_visible_at_once_and_not_undone_by_older_events() {
     let informer = Informer::<Thing>::default();
-    let own = |app: &str, revision: u64| {
-        let metadata = at(thing("a", "x", app), revision).metadata;
+    let observe_own_write = |app: &str, revision: u64| {
+        let metadata = with_revision(thing("a", "x", app), revision).metadata;
         informer.observe_write(&serde_json::json!({ "metadata": metadata }));
     };
     let app = || {
@@ -83,21 +83,21 @@ fn own_writes_are_visible_at_once_and_not_undone_by_older_events() {
             .get("a", "x")
             .map(|t| t.metadata.labels["app"].clone())
     };
-    informer.apply_watched(at(thing("a", "x", "1"), 5));
-    own("3", 7);
+    informer.apply_watch_event(with_revision(thing("a", "x", "1"), 5));
+    observe_own_write("3", 7);
     assert_eq!(app().as_deref(), Some("3"));
-    informer.apply_watched(at(thing("a", "x", "2"), 6));
+    informer.apply_watch_event(with_revision(thing("a", "x", "2"), 6));
     assert_eq!(app().as_deref(), Some("3"), "the watch is behind");
-    informer.apply_watched(at(thing("a", "x", "3"), 7));
-    informer.apply_watched_deletion(&("a".into(), "x".into()), 8);
-    own("3", 7);
+    informer.apply_watch_event(with_revision(thing("a", "x", "3"), 7));
+    informer.apply_watch_deletion(&("a".into(), "x".into()), 8);
+    observe_own_write("3", 7);
     assert_eq!(
         app(),
         None,
         "a write response that is older than the watched deletion is ignored"
     );
-    own("9", 9);
-    informer.apply_watched_deletion(&("a".into(), "x".into()), 8);
+    observe_own_write("9", 9);
+    informer.apply_watch_deletion(&("a".into(), "x".into()), 8);
     assert_eq!(
         app().as_deref(),
         Some("9"),
@@ -153,8 +153,8 @@ async fn an_object_that_cannot_be_decoded_does_not_affect_others() {
     put("bad", -1);
     put("good", 1);
     let informer = Informer::<Thing>::start(&tasks, &fake.api(), r, Selection::default());
-    let until = async |want: &[(&str, u32)]| {
-        let shown = || -> Vec<(String, u32)> {
+    let wait_for_cache = async |want: &[(&str, u32)]| {
+        let cached = || -> Vec<(String, u32)> {
             let all = informer.list();
             all.iter()
                 .map(|t| (t.metadata.name.clone(), t.count))
@@ -162,26 +162,26 @@ async fn an_object_that_cannot_be_decoded_does_not_affect_others() {
         };
         let want: Vec<_> = want.iter().map(|(n, c)| ((*n).to_owned(), *c)).collect();
         let caught_up = async {
-            while shown() != want {
+            while cached() != want {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
         let in_time = tokio::time::timeout(Duration::from_secs(10), caught_up).await;
-        assert!(in_time.is_ok(), "{:?} instead of {want:?}", shown());
+        assert!(in_time.is_ok(), "{:?} instead of {want:?}", cached());
     };
-    until(&[("good", 1)]).await;
+    wait_for_cache(&[("good", 1)]).await;
 
     put("good", -2);
     put("next", 2);
-    until(&[("good", 1), ("next", 2)]).await;
+    wait_for_cache(&[("good", 1), ("next", 2)]).await;
     // After a relist, too, the last decodable state is kept, and deleted objects are removed.
     put("next", -3);
     fake.compact();
     put("later", 3);
-    until(&[("good", 1), ("later", 3), ("next", 2)]).await;
+    wait_for_cache(&[("good", 1), ("later", 3), ("next", 2)]).await;
     fake.remove(r, "a", "good");
     put("bad", 4);
-    until(&[("bad", 4), ("later", 3), ("next", 2)]).await;
+    wait_for_cache(&[("bad", 4), ("later", 3), ("next", 2)]).await;
 
     let metrics = Metrics::default();
     crate::decode::register_metrics(&metrics);
@@ -196,7 +196,7 @@ async fn revisions_are_awaited_again_when_an_optional_resource_returns() {
     let r = kontiki_api::catalogue::known::configmaps();
     fake.put(r, json!({"metadata": {"namespace": "a", "name": "x"}}));
     let optional = Selection {
-        optional: true,
+        tolerate_unserved: true,
         ..Selection::default()
     };
     let informer = Informer::<Thing>::start(&tasks, &fake.api(), r, optional);

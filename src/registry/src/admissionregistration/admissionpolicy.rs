@@ -6,17 +6,18 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, list, text};
 use serde_json::{Value, json};
 
-use super::admissionrules::{
+use super::admission_rules::{
     FAILURE_POLICIES, default_match_criteria, validate_enum, validate_match_conditions,
 };
-use super::policyexpressions::PolicyExpressions;
-use super::policyvalidation::{
-    RULE_FIELDS, validate_annotations, validate_match_resources, validate_mutating_operations,
-    validate_mutations, validate_param_kind, validate_validations, validate_variables,
+use super::policy_expressions::PolicyExpressions;
+use super::policy_validation::{
+    RULE_FIELDS, validate_audit_annotations, validate_match_resources,
+    validate_mutating_operations, validate_mutations, validate_param_kind, validate_validations,
+    validate_variables,
 };
 use crate::conditions::validate_conditions;
-use crate::fields::{default_text, get_field, object_mut, restore};
-use crate::printers::{AGE, Column, NAME, integer, row_with_name_and_age, string};
+use crate::fields::{default_text, get_field, object_mut, restore_field};
+use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
@@ -25,13 +26,13 @@ pub(crate) struct AdmissionPolicy {
     pub(crate) mutating: bool,
 }
 
-const PARAM_KIND: Column = string(
+const PARAM_KIND: Column = string_column(
     "ParamKind",
     "ParamKind specifies the kind of resources used to parameterize this policy",
 );
 static MUTATING_COLUMNS: [Column; 4] = [
     NAME,
-    integer(
+    integer_column(
         "Mutations",
         "Mutation indicates the number of mutations rules defined in this configuration",
     ),
@@ -40,7 +41,7 @@ static MUTATING_COLUMNS: [Column; 4] = [
 ];
 static VALIDATING_COLUMNS: [Column; 4] = [
     NAME,
-    integer(
+    integer_column(
         "Validations",
         "Validations indicates the number of validation rules defined in this configuration",
     ),
@@ -53,7 +54,7 @@ pub(super) const UNSET: &str = "<unset>";
 
 impl AdmissionPolicy {
     /// The field of the spec that lists what the policy does with a request.
-    fn steps(&self) -> &'static str {
+    fn expressions_field(&self) -> &'static str {
         if self.mutating {
             "mutations"
         } else {
@@ -92,7 +93,7 @@ impl Strategy for AdmissionPolicy {
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
-        let (_, mut compile_errors) = PolicyExpressions::check(object);
+        let (_, mut compile_errors) = PolicyExpressions::compile_with_errors(object);
         let compile_errors = &mut compile_errors;
         let errors = &mut Errors::new();
         let at = Path::new("spec");
@@ -117,29 +118,29 @@ impl Strategy for AdmissionPolicy {
         validate_match_conditions(errors, &at, spec, |at, _| compile_errors.take(at));
         let variables = list(spec, &["variables"]);
         validate_variables(errors, &at.child("variables"), variables, compile_errors);
-        let steps = list(spec, &[self.steps()]);
-        let steps_at = at.child(self.steps());
+        let expressions = list(spec, &[self.expressions_field()]);
+        let expressions_at = at.child(self.expressions_field());
         if self.mutating {
-            validate_mutations(errors, &steps_at, steps, compile_errors);
+            validate_mutations(errors, &expressions_at, expressions, compile_errors);
             let policies_at = at.child("reinvocationPolicy");
             if text(spec, &["reinvocationPolicy"]).is_empty() {
                 errors.push(Error::required(&policies_at, ""));
             }
             validate_enum(errors, &at, spec, "reinvocationPolicy", &REINVOCATIONS);
-        } else if steps.is_empty() && list(spec, &["auditAnnotations"]).is_empty() {
+        } else if expressions.is_empty() && list(spec, &["auditAnnotations"]).is_empty() {
             let why = "validations or auditAnnotations must contain at least one item";
-            errors.push(Error::required(&steps_at, why));
+            errors.push(Error::required(&expressions_at, why));
             errors.push(Error::required(&at.child("auditAnnotations"), why));
         } else {
-            validate_validations(errors, &steps_at, steps, compile_errors);
-            validate_annotations(errors, object, compile_errors);
+            validate_validations(errors, &expressions_at, expressions, compile_errors);
+            validate_audit_annotations(errors, object, compile_errors);
         }
         std::mem::take(errors)
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
         if !self.mutating {
-            restore(new, old, "status");
+            restore_field(new, old, "status");
         }
     }
 
@@ -172,15 +173,15 @@ impl Strategy for AdmissionPolicy {
         let param_kind = param.map_or(UNSET.to_owned(), |p| {
             format!("{}/{}", text(p, &["apiVersion"]), text(p, &["kind"]))
         });
-        let steps = list(object, &["spec", self.steps()]).len();
-        row_with_name_and_age(object, now, [steps.into(), param_kind.into()])
+        let expression_count = list(object, &["spec", self.expressions_field()]).len();
+        row_with_name_and_age(object, now, [expression_count.into(), param_kind.into()])
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     const VALIDATING: AdmissionPolicy = AdmissionPolicy { mutating: false };
 
@@ -192,14 +193,14 @@ mod tests {
         );
         assert_eq!(o["spec"]["failurePolicy"], "Fail");
         assert_eq!(
-            fields(&VALIDATING.validate(&cx(), &o)),
+            error_paths(&VALIDATING.validate(&cx(), &o)),
             ["spec.matchConstraints"]
         );
         let empty = json!({"spec": {"matchConstraints": {"resourceRules": [{
             "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["CREATE"],
         }]}}});
         assert_eq!(
-            fields(&VALIDATING.validate(&cx(), &empty)),
+            error_paths(&VALIDATING.validate(&cx(), &empty)),
             ["spec.validations", "spec.auditAnnotations"]
         );
     }

@@ -9,15 +9,15 @@ use kontiki_api::names;
 use kontiki_api::object::{get, list, text};
 use serde_json::Value;
 
+use super::admission_rules::default_match_criteria;
 use super::admissionpolicy::UNSET;
-use super::admissionrules::default_match_criteria;
-use super::policyvalidation::{
+use super::policy_validation::{
     RULE_FIELDS, validate_match_resources, validate_mutating_operations, validate_param_ref,
 };
 use crate::fields::{get_field, object_mut};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, not_supported};
+use crate::validation::{Errors, add_invalid, not_supported_unsorted};
 
 pub(crate) struct AdmissionPolicyBinding {
     /// Whether the kind is MutatingAdmissionPolicyBinding.
@@ -26,11 +26,11 @@ pub(crate) struct AdmissionPolicyBinding {
 
 static BINDING_COLUMNS: [Column; 4] = [
     NAME,
-    string(
+    string_column(
         "PolicyName",
         "PolicyName indicates the policy definition which the policy binding binded to",
     ),
-    string(
+    string_column(
         "ParamRef",
         "ParamRef indicates the param resource which sets the configuration param",
     ),
@@ -118,7 +118,7 @@ fn validate_actions(errors: &mut Errors, at: &Path, actions: &[Value]) {
     for (i, a) in actions.iter().enumerate() {
         let action = a.as_str().unwrap_or_default();
         if !KNOWN.contains(&action) {
-            errors.push(not_supported(&at.index(i), action, &KNOWN));
+            errors.push(not_supported_unsorted(&at.index(i), action, &KNOWN));
         }
         if !seen.insert(a) {
             errors.push(Error::duplicate(&at.index(i), action));
@@ -135,13 +135,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn deny_and_warn_exclude_each_other() {
         let s = AdmissionPolicyBinding { mutating: false };
         let error_fields = |actions: Value| {
-            fields(&s.validate(
+            error_paths(&s.validate(
                 &cx(),
                 &json!({"spec": {"policyName": "p", "validationActions": actions}}),
             ))

@@ -9,15 +9,15 @@ use kontiki_api::names;
 use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
-use super::admissionrules::{
+use super::admission_rules::{
     FAILURE_POLICIES, default_match_criteria, validate_enum, validate_match_conditions,
     validate_match_criteria, validate_rule,
 };
-use super::matchconditions;
+use super::match_conditions;
 use crate::fields::{default_int, default_text, get_field, items_mut, object_mut};
-use crate::printers::{AGE, Column, NAME, integer, row_with_name_and_age};
+use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, PORT_RANGE, add_invalid, is_port};
+use crate::validation::{Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port};
 
 pub(crate) struct WebhookConfiguration {
     /// Whether these are mutating webhooks.
@@ -26,7 +26,7 @@ pub(crate) struct WebhookConfiguration {
 
 static COLUMNS: [Column; 3] = [
     NAME,
-    integer(
+    integer_column(
         "Webhooks",
         "Webhooks indicates the number of webhooks registered in this configuration",
     ),
@@ -135,7 +135,7 @@ fn validate_webhook(errors: &mut Errors, at: &Path, webhook: &Value) {
         let why = "must include at least one of v1, v1beta1";
         errors.push(Error::invalid(&path, versions.to_vec(), why));
     }
-    validate_match_conditions(errors, at, webhook, matchconditions::check);
+    validate_match_conditions(errors, at, webhook, match_conditions::compile_error);
     validate_client_config(
         errors,
         &at.child("clientConfig"),
@@ -172,8 +172,8 @@ pub(crate) fn validate_client_config(errors: &mut Errors, at: &Path, config: &Va
                 errors.push(Error::required(&at.child(key), ""));
             }
         }
-        if let Some(p) = int(s, &["port"]).filter(|p| !is_port(*p)) {
-            errors.push(Error::invalid(&at.child("port"), p, PORT_RANGE));
+        if let Some(p) = int(s, &["port"]).filter(|p| !is_valid_port(*p)) {
+            errors.push(Error::invalid(&at.child("port"), p, PORT_RANGE_MESSAGE));
         }
         validate_service_path(errors, &at.child("path"), text(s, &["path"]));
     }
@@ -231,7 +231,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn webhooks_need_client_config_and_side_effects() {
@@ -247,7 +247,7 @@ mod tests {
         assert_eq!(o["webhooks"][0]["rules"][0]["scope"], "*");
         assert_eq!(o["webhooks"][0]["reinvocationPolicy"], "Never");
         assert_eq!(
-            fields(&s.validate(&cx(), &o)),
+            error_paths(&s.validate(&cx(), &o)),
             [
                 "webhooks[0].name",
                 "webhooks[0].rules[0].operations[0]",
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_and_service_paths_are_plain() {
+    fn urls_and_service_paths_have_no_user_query_fragment_or_backsteps() {
         let count = |config: Value| {
             let mut errors = Errors::new();
             validate_client_config(&mut errors, &Path::new("c"), &config);

@@ -11,7 +11,7 @@ use kontiki_api::{interned, names};
 use kontiki_apiextensions::{Definition, EncodedDefault, JsonPath, PrinterColumn, Version};
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, since};
+use crate::printers::{AGE, Column, NAME, format_time_since};
 use crate::strategy::{Context, KindOptions, Strategy};
 
 /// Upstream's finalizers without a domain.
@@ -26,7 +26,7 @@ pub struct CustomResource {
     options: KindOptions,
     columns: Vec<Column>,
     /// The path of each column but the first; `None` if it cannot be parsed.
-    cells: Vec<Option<JsonPath>>,
+    column_paths: Vec<Option<JsonPath>>,
     selectable_fields: &'static [&'static str],
     selectable_paths: Vec<JsonPath>,
 }
@@ -45,7 +45,7 @@ impl CustomResource {
             allow_unconditional_update: false,
             allow_unqualified_finalizers: true,
             deprecation_warning: warning.map(interned::text),
-            metadata_validation_passes_on_update: 2,
+            upstream_metadata_error_repeats: 2,
             ..KindOptions::default()
         };
         let (mut columns, mut cells) = (vec![NAME], Vec::new());
@@ -68,7 +68,7 @@ impl CustomResource {
             version,
             options,
             columns,
-            cells,
+            column_paths: cells,
             selectable_fields: interned::list(selectable),
             selectable_paths: paths.collect(),
             definition,
@@ -92,7 +92,7 @@ impl CustomResource {
             .unwrap_or_default();
         let mut versions = self.definition.versions.iter();
         let object_version = versions.find(|v| v.name == name);
-        object_version.map_or(0, |version| version.schema.default(object))
+        object_version.map_or(0, |version| version.schema.apply_defaults(object))
     }
 
     /// Like [`CustomResource::default_for_object_version`], for an object that is only pruned and encoded afterwards. Large defaults are
@@ -101,7 +101,7 @@ impl CustomResource {
         let definition = &self.definition;
         let api_version = format!("{}/{}", definition.group, self.version().name);
         if self.selectable_fields.is_empty() && text(object, &["apiVersion"]) == api_version {
-            return self.version().schema.default_for_encoding(object);
+            return self.version().schema.apply_defaults_for_encoding(object);
         }
         (self.default_for_object_version(object), Vec::new())
     }
@@ -171,7 +171,7 @@ fn cell(kind: &str, value: Option<&Value>, now: Timestamp) -> Value {
         ("boolean", Value::Bool(b)) => (*b).into(),
         ("date", Value::String(text)) if text.is_empty() => "<unknown>".into(),
         ("date", Value::String(text)) => match text.parse::<Timestamp>() {
-            Ok(_) => since(text, now).into(),
+            Ok(_) => format_time_since(text, now).into(),
             Err(_) => "<invalid>".into(),
         },
         _ => Value::Null,
@@ -210,7 +210,7 @@ impl Strategy for CustomResource {
     }
 
     fn default(&self, object: &mut Value) {
-        self.version().schema.default(object);
+        self.version().schema.apply_defaults(object);
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
@@ -261,7 +261,7 @@ impl Strategy for CustomResource {
         added.flat_map(finalizer_warnings).collect()
     }
 
-    fn field<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         let index = self.selectable_fields.iter().position(|f| *f == field)?;
         Some(match self.selectable_paths[index].first(object) {
             Some(Value::String(text)) => Cow::Borrowed(text),
@@ -279,7 +279,7 @@ impl Strategy for CustomResource {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let cells = self.columns[1..].iter().zip(&self.cells);
+        let cells = self.columns[1..].iter().zip(&self.column_paths);
         let cells = cells.map(|(column, path)| {
             let value = path.as_ref().and_then(|p| p.first(object));
             cell(&column.kind, value, now)
@@ -324,7 +324,7 @@ mod tests {
             "spec": {"l": ["p", "q"], "n": 5, "f": 1.5, "b": true, "d": "1970-01-01T00:00:00Z"},
         });
         let now = Timestamp::from_second(7200).expect("valid");
-        let wanted = json!([
+        let expected = json!([
             "w",
             "[\"p\",\"q\"]",
             "p",
@@ -336,7 +336,7 @@ mod tests {
             null,
             null
         ]);
-        assert_eq!(Value::from(widget.row(&object, now)), wanted);
+        assert_eq!(Value::from(widget.row(&object, now)), expected);
         assert_eq!(widget.columns().len(), 10);
         let plain = resource(json!({}));
         let names: Vec<&str> = plain.columns().iter().map(|c| &*c.name).collect();
@@ -378,10 +378,23 @@ mod tests {
         );
         assert_eq!(widget.selectable_fields(), ["spec.color", "spec.n"]);
         let object = json!({"spec": {"color": "red", "n": 1}});
-        assert_eq!(widget.field(&object, "spec.color").as_deref(), Some("red"));
-        assert_eq!(widget.field(&object, "spec.n").as_deref(), Some("1"));
-        assert_eq!(widget.field(&json!({}), "spec.n").as_deref(), Some(""));
-        assert_eq!(widget.field(&object, "spec.other"), None);
+        assert_eq!(
+            widget
+                .selectable_field_value(&object, "spec.color")
+                .as_deref(),
+            Some("red")
+        );
+        assert_eq!(
+            widget.selectable_field_value(&object, "spec.n").as_deref(),
+            Some("1")
+        );
+        assert_eq!(
+            widget
+                .selectable_field_value(&json!({}), "spec.n")
+                .as_deref(),
+            Some("")
+        );
+        assert_eq!(widget.selectable_field_value(&object, "spec.other"), None);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use kontiki_api::field::Error;
 use kontiki_apiextensions::{definition, names};
 use serde_json::{Value, json};
 
-use crate::fields::restore;
+use crate::fields::restore_field;
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 
 pub(crate) struct CustomResourceDefinition;
@@ -41,7 +41,7 @@ impl Strategy for CustomResourceDefinition {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
         definition::record_storage_version(new);
     }
 
@@ -65,7 +65,7 @@ impl Strategy for CustomResourceDefinition {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     fn definition() -> Value {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object"}}});
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_definition_has_no_names_yet() {
+    fn a_new_definition_has_no_accepted_names_yet() {
         let mut v = definition();
         v["status"]["acceptedNames"] = json!({"plural": "xs", "kind": "X"});
         CustomResourceDefinition.prepare_for_create(&cx(), &mut v);
@@ -96,6 +96,6 @@ mod tests {
         CustomResourceDefinition.prepare_for_update(&cx(), &mut new, &old);
         assert_eq!(new["status"]["storedVersions"], json!(["v1", "v2"]));
         let errors = CustomResourceDefinition.validate_update(&cx(), &new, &old);
-        assert_eq!(fields(&errors), ["status.storedVersions[0]"]);
+        assert_eq!(error_paths(&errors), ["status.storedVersions[0]"]);
     }
 }

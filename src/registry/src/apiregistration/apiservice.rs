@@ -6,20 +6,20 @@ use kontiki_api::names;
 use kontiki_api::object::{int, is_true, list, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_int, get_field, object_mut, remove, restore};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::fields::{default_int, get_field, object_mut, remove_field, restore_field};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, PORT_RANGE, is_port};
+use crate::validation::{Errors, PORT_RANGE_MESSAGE, is_valid_port};
 
 pub(crate) struct ApiService;
 
 static COLUMNS: [Column; 4] = [
     NAME,
-    string(
+    string_column(
         "Service",
         "The reference to the service that hosts this API endpoint.",
     ),
-    string("Available", "Whether this service is available."),
+    string_column("Available", "Whether this service is available."),
     AGE,
 ];
 
@@ -32,7 +32,7 @@ impl Strategy for ApiService {
         KindOptions {
             categories: &["api-extensions"],
             allow_unconditional_update: false,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -48,7 +48,7 @@ impl Strategy for ApiService {
     }
 
     fn prepare_for_create(&self, cx: &Context<'_>, object: &mut Value) {
-        remove(object, "status");
+        remove_field(object, "status");
         let local = object
             .get("spec")
             .is_none_or(|s| get_field(s, "service").is_none());
@@ -129,8 +129,8 @@ impl Strategy for ApiService {
                         errors.push(Error::required(&at.child(key), ""));
                     }
                 }
-                if let Some(p) = int(s, &["port"]).filter(|p| !is_port(*p)) {
-                    errors.push(Error::invalid(&at.child("port"), p, PORT_RANGE));
+                if let Some(p) = int(s, &["port"]).filter(|p| !is_valid_port(*p)) {
+                    errors.push(Error::invalid(&at.child("port"), p, PORT_RANGE_MESSAGE));
                 }
                 if insecure && has_ca_bundle {
                     let why = "may not be true if caBundle is present";
@@ -146,7 +146,7 @@ impl Strategy for ApiService {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -185,7 +185,7 @@ impl Strategy for ApiService {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn names_and_priorities_are_validated() {
@@ -196,7 +196,7 @@ mod tests {
         let o = defaulted(&ApiService, o);
         assert_eq!(o["spec"]["service"]["port"], 443);
         assert_eq!(
-            fields(&ApiService.validate(&cx(), &o)),
+            error_paths(&ApiService.validate(&cx(), &o)),
             [
                 "metadata.name",
                 "spec.groupPriorityMinimum",

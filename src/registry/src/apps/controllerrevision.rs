@@ -6,7 +6,9 @@ use kontiki_api::object::{is_true, list, text};
 use serde_json::Value;
 
 use crate::fields::get_field;
-use crate::printers::{AGE, Column, NAME, number, or_none, row_with_name_and_age, string};
+use crate::printers::{
+    AGE, Column, NAME, integer_cell, row_with_name_and_age, string_column, text_or_none,
+};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable, validate_non_negative};
 
@@ -14,8 +16,8 @@ pub(crate) struct ControllerRevision;
 
 static COLUMNS: [Column; 4] = [
     NAME,
-    string("Controller", "Controller of the object"),
-    string(
+    string_column("Controller", "Controller of the object"),
+    string_column(
         "Revision",
         "Revision indicates the revision of the state represented by Data.",
     ),
@@ -25,7 +27,7 @@ static COLUMNS: [Column; 4] = [
 impl Strategy for ControllerRevision {
     fn options(&self) -> KindOptions {
         KindOptions {
-            metadata_validation_passes_on_update: 5,
+            upstream_metadata_error_repeats: 5,
             ..KindOptions::default()
         }
     }
@@ -68,7 +70,10 @@ impl Strategy for ControllerRevision {
         row_with_name_and_age(
             object,
             now,
-            [or_none(&controller), number(object, &["revision"])],
+            [
+                text_or_none(&controller),
+                integer_cell(object, &["revision"]),
+            ],
         )
     }
 }
@@ -78,18 +83,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn the_data_is_required_and_immutable() {
         let old = json!({"data": {"a": 1}, "revision": 1});
         assert_eq!(
-            fields(&ControllerRevision.validate(&cx(), &json!({"revision": -1}))),
+            error_paths(&ControllerRevision.validate(&cx(), &json!({"revision": -1}))),
             ["data", "revision"]
         );
         let new = json!({"data": {"a": 2}, "revision": 2});
         assert_eq!(
-            fields(&ControllerRevision.validate_update(&cx(), &new, &old)),
+            error_paths(&ControllerRevision.validate_update(&cx(), &new, &old)),
             ["data"]
         );
     }

@@ -6,11 +6,12 @@ use kontiki_api::object::{get, map_mut, name, text};
 use serde_json::{Value, json};
 
 use crate::fields::{
-    default_text, default_value, get_field, object_mut, restore, semantically_equal,
+    default_text, default_value, get_field, object_mut, restore_field, semantically_equal,
 };
-use crate::pod_spec::{default_template, template_warnings};
+use crate::pod_spec::{default_pod_template, template_warnings};
 use crate::printers::{
-    AGE, Column, NAME, age, containers, format_labels, integer, number, selector, string, wide,
+    AGE, Column, NAME, age, container_and_image_cells, format_labels, integer_cell, integer_column,
+    selector_cell, string_column, wide_column,
 };
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{
@@ -18,7 +19,7 @@ use crate::validation::{
     validate_non_negative,
 };
 use crate::workload::{
-    WorkloadNames, unsupported_strategy, validate_selector_and_template,
+    KindNamesInErrors, unsupported_update_strategy_error, validate_selector_and_template,
     validate_selector_unchanged, validate_status_counts,
 };
 
@@ -26,37 +27,37 @@ pub(crate) struct DaemonSet;
 
 static COLUMNS: [Column; 11] = [
     NAME,
-    integer(
+    integer_column(
         "Desired",
         "The total number of nodes that should be running the daemon pod (including nodes correctly running the daemon pod). More info: https://kubernetes.io/docs/concepts/workloads/controllers/daemonset/",
     ),
-    integer(
+    integer_column(
         "Current",
         "The number of nodes that are running at least 1 daemon pod and are supposed to run the daemon pod. More info: https://kubernetes.io/docs/concepts/workloads/controllers/daemonset/",
     ),
-    integer(
+    integer_column(
         "Ready",
         "numberReady is the number of nodes that should be running the daemon pod and have one or more of the daemon pod running with a Ready Condition.",
     ),
-    integer(
+    integer_column(
         "Up-to-date",
         "The total number of nodes that are running updated daemon pod",
     ),
-    integer(
+    integer_column(
         "Available",
         "The number of nodes that should be running the daemon pod and have one or more of the daemon pod running and available (ready for at least spec.minReadySeconds)",
     ),
-    string(
+    string_column(
         "Node Selector",
         "NodeSelector is a selector which must be true for the pod to fit on a node. Selector which must match a node's labels for the pod to be scheduled on that node. More info: https://kubernetes.io/docs/concepts/configuration/assign-pod-node/",
     ),
     AGE,
-    wide("Containers", "Names of each container in the template."),
-    wide(
+    wide_column("Containers", "Names of each container in the template."),
+    wide_column(
         "Images",
         "Images referenced by each container in the template.",
     ),
-    wide(
+    wide_column(
         "Selector",
         "A label query over pods that are managed by the daemon set. Must match in order to be controlled. It must match the pod template's labels. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#label-selectors",
     ),
@@ -64,7 +65,7 @@ static COLUMNS: [Column; 11] = [
 
 /// The annotation that counts changes of the pod template.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
-const COUNTS: [&str; 4] = [
+const REQUIRED_STATUS_COUNTS: [&str; 4] = [
     "currentNumberScheduled",
     "desiredNumberScheduled",
     "numberMisscheduled",
@@ -81,7 +82,7 @@ impl Strategy for DaemonSet {
         }
     }
 
-    fn encoded_annotations(&self) -> &'static [&'static str] {
+    fn annotations_not_in_partial_metadata(&self) -> &'static [&'static str] {
         &[TEMPLATE_GENERATION]
     }
 
@@ -105,13 +106,13 @@ impl Strategy for DaemonSet {
                 }
             }
         }
-        default_template(spec);
+        default_pod_template(spec);
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         map_mut(object, &[]).insert(
             "status".into(),
-            COUNTS
+            REQUIRED_STATUS_COUNTS
                 .iter()
                 .map(|k| ((*k).to_owned(), Value::from(0)))
                 .collect(),
@@ -130,7 +131,7 @@ impl Strategy for DaemonSet {
             &mut errors,
             &at,
             spec,
-            WorkloadNames {
+            KindNamesInErrors {
                 selector: "daemonset",
                 template: "DaemonSet",
             },
@@ -146,7 +147,7 @@ impl Strategy for DaemonSet {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
         let count = text(old, &["metadata", "annotations", TEMPLATE_GENERATION])
             .parse::<i64>()
             .unwrap_or(1);
@@ -170,14 +171,17 @@ impl Strategy for DaemonSet {
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         let mut errors = Errors::new();
-        let more = [
+        let optional_counts = [
             "observedGeneration",
             "updatedNumberScheduled",
             "numberAvailable",
             "numberUnavailable",
             "collisionCount",
         ];
-        let keys: Vec<&str> = COUNTS.into_iter().chain(more).collect();
+        let keys: Vec<&str> = REQUIRED_STATUS_COUNTS
+            .into_iter()
+            .chain(optional_counts)
+            .collect();
         validate_status_counts(
             &mut errors,
             new.get("status").unwrap_or(&Value::Null),
@@ -196,8 +200,8 @@ impl Strategy for DaemonSet {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let status_count = |key| number(object, &["status", key]);
-        let [names, images] = containers(get(object, &["spec", "template"]));
+        let status_count = |key| integer_cell(object, &["status", key]);
+        let [names, images] = container_and_image_cells(get(object, &["spec", "template"]));
         vec![
             name(object).into(),
             status_count("desiredNumberScheduled"),
@@ -209,7 +213,7 @@ impl Strategy for DaemonSet {
             age(object, now),
             names,
             images,
-            selector(get(object, &["spec", "selector"])),
+            selector_cell(get(object, &["spec", "selector"])),
         ]
     }
 }
@@ -221,7 +225,7 @@ fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
             None => errors.push(Error::required(&at.child("rollingUpdate"), "")),
             Some(r) => validate_rolling_update(errors, &at.child("rollingUpdate"), r),
         },
-        other => errors.push(unsupported_strategy(
+        other => errors.push(unsupported_update_strategy_error(
             at,
             other,
             "supported values: \"RollingUpdate\", \"OnDelete\"",
@@ -258,7 +262,7 @@ fn validate_rolling_update(errors: &mut Errors, at: &Path, rolling: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     fn minimal() -> Value {
         defaulted(
@@ -275,7 +279,7 @@ mod tests {
         o["spec"]["updateStrategy"]["type"] = "x".into();
         o["spec"]["template"]["spec"]["activeDeadlineSeconds"] = 1.into();
         assert_eq!(
-            fields(&DaemonSet.validate(&cx(), &o)),
+            error_paths(&DaemonSet.validate(&cx(), &o)),
             [
                 "spec.template.spec.activeDeadlineSeconds",
                 "spec.updateStrategy"

@@ -6,17 +6,20 @@ use kontiki_api::object::{get, int, map_mut, text};
 use serde_json::{Value, json};
 
 use crate::fields::{
-    default_text, default_value, get_field, object_mut, restore, semantically_equal,
+    default_text, default_value, get_field, object_mut, restore_field, semantically_equal,
 };
-use crate::pod_spec::{default_template, workload_warnings};
-use crate::printers::{AGE, Column, NAME, age, containers, number, selector, string, wide};
+use crate::pod_spec::{default_pod_template, template_and_name_warnings};
+use crate::printers::{
+    AGE, Column, NAME, age, container_and_image_cells, integer_cell, selector_cell, string_column,
+    wide_column,
+};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
     Errors, int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent,
     validate_non_negative,
 };
 use crate::workload::{
-    REPLICASET_ERROR_WORDING, unsupported_strategy, validate_selector_and_template,
+    REPLICASET_ERROR_WORDING, unsupported_update_strategy_error, validate_selector_and_template,
     validate_selector_unchanged, validate_status_counts,
 };
 
@@ -24,22 +27,22 @@ pub(crate) struct Deployment;
 
 static COLUMNS: [Column; 8] = [
     NAME,
-    string("Ready", "Number of the pod with ready state"),
-    string(
+    string_column("Ready", "Number of the pod with ready state"),
+    string_column(
         "Up-to-date",
         "Total number of non-terminating pods targeted by this deployment that have the desired template spec.",
     ),
-    string(
+    string_column(
         "Available",
         "Total number of available non-terminating pods (ready for at least minReadySeconds) targeted by this deployment.",
     ),
     AGE,
-    wide("Containers", "Names of each container in the template."),
-    wide(
+    wide_column("Containers", "Names of each container in the template."),
+    wide_column(
         "Images",
         "Images referenced by each container in the template.",
     ),
-    wide(
+    wide_column(
         "Selector",
         "Label selector for pods. Existing ReplicaSets whose pods are selected by this will be the ones affected by this deployment. It must match the pod template's labels.",
     ),
@@ -87,7 +90,7 @@ impl Strategy for Deployment {
                 }
             }
         }
-        default_template(spec);
+        default_pod_template(spec);
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
@@ -125,7 +128,7 @@ impl Strategy for Deployment {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -168,7 +171,7 @@ impl Strategy for Deployment {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        workload_warnings(&["spec", "template"], new, old)
+        template_and_name_warnings(&["spec", "template"], new, old)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -177,7 +180,7 @@ impl Strategy for Deployment {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let count_at = |path: &[&str]| int(object, path).unwrap_or_default();
-        let [names, images] = containers(get(object, &["spec", "template"]));
+        let [names, images] = container_and_image_cells(get(object, &["spec", "template"]));
         vec![
             kontiki_api::object::name(object).into(),
             format!(
@@ -186,12 +189,12 @@ impl Strategy for Deployment {
                 count_at(&["spec", "replicas"])
             )
             .into(),
-            number(object, &["status", "updatedReplicas"]),
-            number(object, &["status", "availableReplicas"]),
+            integer_cell(object, &["status", "updatedReplicas"]),
+            integer_cell(object, &["status", "availableReplicas"]),
             age(object, now),
             names,
             images,
-            selector(get(object, &["spec", "selector"])),
+            selector_cell(get(object, &["spec", "selector"])),
         ]
     }
 }
@@ -212,7 +215,7 @@ fn validate_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
             )),
             Some(r) => validate_rolling_update(errors, &at.child("rollingUpdate"), r),
         },
-        other => errors.push(unsupported_strategy(
+        other => errors.push(unsupported_update_strategy_error(
             at,
             other,
             "supported values: \"Recreate\", \"RollingUpdate\"",
@@ -238,7 +241,7 @@ fn validate_rolling_update(errors: &mut Errors, at: &Path, rolling: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     fn minimal() -> Value {
         json!({"spec": {"selector": {"matchLabels": {"app": "x"}}, "template": {"metadata": {"labels": {"app": "x"}},
@@ -273,7 +276,7 @@ mod tests {
             let mut o = minimal();
             *o.pointer_mut(path).expect("a path of the object") = value;
             let o = defaulted(&Deployment, o);
-            fields(&Deployment.validate(&cx(), &o))
+            error_paths(&Deployment.validate(&cx(), &o))
         };
         assert_eq!(
             errors_with("/spec/selector/matchLabels/app", "y".into()),
@@ -298,7 +301,7 @@ mod tests {
         let rolling_errors = |r: Value| {
             let mut e = Errors::new();
             validate_rolling_update(&mut e, &Path::new("r"), &r);
-            fields(&e)
+            error_paths(&e)
         };
         assert_eq!(
             rolling_errors(json!({"maxUnavailable": 0, "maxSurge": 0})),
@@ -322,13 +325,13 @@ mod tests {
         new["spec"]["selector"]["matchLabels"]["app"] = "y".into();
         new["spec"]["template"]["metadata"]["labels"]["app"] = "y".into();
         assert_eq!(
-            fields(&Deployment.validate_update(&cx(), &new, &old)),
+            error_paths(&Deployment.validate_update(&cx(), &new, &old)),
             ["spec.selector"]
         );
         let status =
             json!({"status": {"replicas": 1, "readyReplicas": 2, "observedGeneration": -1}});
         assert_eq!(
-            fields(&Deployment.validate_status_update(&cx(), &status, &old)),
+            error_paths(&Deployment.validate_status_update(&cx(), &status, &old)),
             ["status.observedGeneration", "status.readyReplicas"]
         );
     }

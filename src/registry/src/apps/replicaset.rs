@@ -5,9 +5,12 @@ use kontiki_api::field::Path;
 use kontiki_api::object::{get, map_mut, name};
 use serde_json::{Value, json};
 
-use crate::fields::{default_value, object_mut, restore};
-use crate::pod_spec::{default_template, workload_warnings};
-use crate::printers::{AGE, Column, NAME, age, containers, integer, number, selector, wide};
+use crate::fields::{default_value, object_mut, restore_field};
+use crate::pod_spec::{default_pod_template, template_and_name_warnings};
+use crate::printers::{
+    AGE, Column, NAME, age, container_and_image_cells, integer_cell, integer_column, selector_cell,
+    wide_column,
+};
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_non_negative};
 use crate::workload::{
@@ -19,25 +22,25 @@ pub(crate) struct ReplicaSet;
 
 static COLUMNS: [Column; 8] = [
     NAME,
-    integer(
+    integer_column(
         "Desired",
         "Replicas is the number of desired pods. This is a pointer to distinguish between explicit zero and unspecified. Defaults to 1. More info: https://kubernetes.io/docs/concepts/workloads/controllers/replicaset",
     ),
-    integer(
+    integer_column(
         "Current",
         "Replicas is the most recently observed number of non-terminating pods. More info: https://kubernetes.io/docs/concepts/workloads/controllers/replicaset",
     ),
-    integer(
+    integer_column(
         "Ready",
         "The number of non-terminating pods targeted by this ReplicaSet with a Ready Condition.",
     ),
     AGE,
-    wide("Containers", "Names of each container in the template."),
-    wide(
+    wide_column("Containers", "Names of each container in the template."),
+    wide_column(
         "Images",
         "Images referenced by each container in the template.",
     ),
-    wide(
+    wide_column(
         "Selector",
         "Selector is a label query over pods that should match the replica count. Label keys and values that must match in order to be controlled by this replica set. It must match the pod template's labels. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#label-selectors",
     ),
@@ -59,7 +62,7 @@ impl Strategy for ReplicaSet {
             return;
         };
         default_value(spec, "replicas", 1);
-        default_template(spec);
+        default_pod_template(spec);
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
@@ -79,7 +82,7 @@ impl Strategy for ReplicaSet {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -97,7 +100,7 @@ impl Strategy for ReplicaSet {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        workload_warnings(&["spec", "template"], new, old)
+        template_and_name_warnings(&["spec", "template"], new, old)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -105,16 +108,16 @@ impl Strategy for ReplicaSet {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] = containers(get(object, &["spec", "template"]));
+        let [names, images] = container_and_image_cells(get(object, &["spec", "template"]));
         vec![
             name(object).into(),
-            number(object, &["spec", "replicas"]),
-            number(object, &["status", "replicas"]),
-            number(object, &["status", "readyReplicas"]),
+            integer_cell(object, &["spec", "replicas"]),
+            integer_cell(object, &["status", "replicas"]),
+            integer_cell(object, &["status", "readyReplicas"]),
             age(object, now),
             names,
             images,
-            selector(get(object, &["spec", "selector"])),
+            selector_cell(get(object, &["spec", "selector"])),
         ]
     }
 }
@@ -122,7 +125,7 @@ impl Strategy for ReplicaSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn defaults_are_valid_and_mistakes_are_reported() {
@@ -135,7 +138,7 @@ mod tests {
         o["spec"]["replicas"] = (-2).into();
         o["spec"]["template"]["spec"]["activeDeadlineSeconds"] = 5.into();
         assert_eq!(
-            fields(&ReplicaSet.validate(&cx(), &o)),
+            error_paths(&ReplicaSet.validate(&cx(), &o)),
             ["spec.replicas", "spec.template.spec.activeDeadlineSeconds"]
         );
     }

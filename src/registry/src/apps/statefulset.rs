@@ -6,33 +6,35 @@ use kontiki_api::names;
 use kontiki_api::object::{get, int, list, map_mut, name, text};
 use serde_json::{Value, json};
 
-use crate::claim_spec::validate_claim_spec;
 use crate::core::persistentvolumeclaim::default_claim;
 use crate::fields::{
-    default_text, default_value, get_field, items_mut, object_mut, remove, restore,
+    default_text, default_value, get_field, items_mut, object_mut, remove_field, restore_field,
     semantically_equal,
 };
-use crate::pod_spec::{default_template, template_warnings};
-use crate::printers::{AGE, Column, NAME, age, containers, string, wide};
+use crate::pod_spec::{default_pod_template, template_warnings};
+use crate::printers::{
+    AGE, Column, NAME, age, container_and_image_cells, string_column, wide_column,
+};
+use crate::pvc_spec::validate_claim_spec;
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, invalid_formatted, validate_non_negative};
-use crate::workload::{WorkloadNames, validate_selector_and_template, validate_status_counts};
+use crate::validation::{Errors, add_invalid, invalid_with_go_value, validate_non_negative};
+use crate::workload::{KindNamesInErrors, validate_selector_and_template, validate_status_counts};
 
 pub(crate) struct StatefulSet;
 
 static COLUMNS: [Column; 5] = [
     NAME,
-    string("Ready", "Number of the pod with ready state"),
+    string_column("Ready", "Number of the pod with ready state"),
     AGE,
-    wide("Containers", "Names of each container in the template."),
-    wide(
+    wide_column("Containers", "Names of each container in the template."),
+    wide_column(
         "Images",
         "Images referenced by each container in the template.",
     ),
 ];
 
 /// The fields of the spec that may change.
-const MUTABLE: [&str; 7] = [
+const MUTABLE_FIELDS: [&str; 7] = [
     "replicas",
     "ordinals",
     "template",
@@ -88,7 +90,7 @@ impl Strategy for StatefulSet {
             default_text(claim, "kind", "PersistentVolumeClaim");
             default_claim(claim);
         }
-        default_template(spec);
+        default_pod_template(spec);
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
@@ -122,14 +124,16 @@ impl Strategy for StatefulSet {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = validate_spec(new);
         let immutable_part = |v: &Value| {
             let mut spec = v.get("spec").cloned().unwrap_or_default();
-            MUTABLE.iter().for_each(|key| remove(&mut spec, key));
+            MUTABLE_FIELDS
+                .iter()
+                .for_each(|key| remove_field(&mut spec, key));
             spec
         };
         if !semantically_equal(Some(&immutable_part(new)), Some(&immutable_part(old))) {
@@ -180,7 +184,7 @@ impl Strategy for StatefulSet {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let count_at = |path: &[&str]| int(object, path).unwrap_or_default();
-        let [names, images] = containers(get(object, &["spec", "template"]));
+        let [names, images] = container_and_image_cells(get(object, &["spec", "template"]));
         let ready = format!(
             "{}/{}",
             count_at(&["status", "readyReplicas"]),
@@ -233,7 +237,7 @@ fn validate_spec(object: &Value) -> Errors {
         &mut errors,
         &at,
         &with_claim_volumes(spec),
-        WorkloadNames {
+        KindNamesInErrors {
             selector: "statefulset",
             template: "StatefulSet",
         },
@@ -253,8 +257,8 @@ fn with_claim_volumes(spec: &Value) -> Value {
     let Some(pod) = object_mut(&mut spec, "template").and_then(|t| object_mut(t, "spec")) else {
         return spec;
     };
-    remove(pod, "hostname");
-    remove(pod, "subdomain");
+    remove_field(pod, "hostname");
+    remove_field(pod, "subdomain");
     let mut volumes = list(pod, &["volumes"]).to_vec();
     for claim in claims {
         match volumes.iter_mut().find(|v| v["name"] == claim["name"]) {
@@ -283,7 +287,7 @@ fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
         }
         other => {
             let go_json = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(other));
-            errors.push(invalid_formatted(
+            errors.push(invalid_with_go_value(
                 at,
                 go_json,
                 "must be 'RollingUpdate' or 'OnDelete'",
@@ -295,9 +299,9 @@ fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
-    fn full() -> Value {
+    fn valid_statefulset() -> Value {
         defaulted(
             &StatefulSet,
             json!({"spec": {"serviceName": "s", "selector": {"matchLabels": {"app": "x"}}, "template": {"metadata":
@@ -308,7 +312,7 @@ mod tests {
 
     #[test]
     fn defaults_are_valid_and_mistakes_are_reported() {
-        let mut o = full();
+        let mut o = valid_statefulset();
         assert!(StatefulSet.validate(&cx(), &o).is_empty());
         assert_eq!(
             o["spec"]["volumeClaimTemplates"][0]["status"],
@@ -318,7 +322,7 @@ mod tests {
         o["spec"]["updateStrategy"] = json!({"type": "x"});
         o["spec"]["ordinals"] = json!({"start": -1});
         assert_eq!(
-            fields(&StatefulSet.validate(&cx(), &o)),
+            error_paths(&StatefulSet.validate(&cx(), &o)),
             [
                 "spec.podManagementPolicy",
                 "spec.updateStrategy",
@@ -329,7 +333,7 @@ mod tests {
 
     #[test]
     fn claim_templates_can_be_mounted_as_volumes() {
-        let mut o = full();
+        let mut o = valid_statefulset();
         let pod = &mut o["spec"]["template"]["spec"];
         pod["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
         pod["volumes"] = json!([{"name": "w", "emptyDir": {}}, {"name": "v", "emptyDir": {}}]);
@@ -337,30 +341,30 @@ mod tests {
         let pod = &mut o["spec"]["template"]["spec"];
         pod["containers"][0]["volumeMounts"][0]["name"] = "x".into();
         assert_eq!(
-            fields(&StatefulSet.validate(&cx(), &o)),
+            error_paths(&StatefulSet.validate(&cx(), &o)),
             ["spec.template.spec.containers[0].volumeMounts[0].name"]
         );
     }
 
     #[test]
     fn most_fields_are_immutable() {
-        let (old, mut new) = (full(), full());
+        let (old, mut new) = (valid_statefulset(), valid_statefulset());
         new["spec"]["replicas"] = 5.into();
         assert!(StatefulSet.validate_update(&cx(), &new, &old).is_empty());
         new["spec"]["serviceName"] = "t".into();
         assert_eq!(
-            fields(&StatefulSet.validate_update(&cx(), &new, &old)),
+            error_paths(&StatefulSet.validate_update(&cx(), &new, &old)),
             ["spec"]
         );
     }
 
     #[test]
     fn claim_templates_and_the_service_name_are_validated_on_creation() {
-        let mut set = full();
+        let mut set = valid_statefulset();
         set["spec"]["serviceName"] = "a.b".into();
         set["spec"]["volumeClaimTemplates"][0]["spec"]["accessModes"] = json!([]);
         assert_eq!(
-            fields(&StatefulSet.validate(&cx(), &set)),
+            error_paths(&StatefulSet.validate(&cx(), &set)),
             [
                 "spec.volumeClaimTemplates[0].spec.accessModes",
                 "spec.serviceName"

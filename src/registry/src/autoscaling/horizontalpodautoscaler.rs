@@ -12,19 +12,22 @@ use kontiki_api::object::{get, int, list, map_mut, text};
 use kontiki_api::{GroupVersion, Quantity, names};
 use serde_json::{Map, Value, json};
 
-use crate::fields::{default_int, default_text, default_value, get_field, object_mut, restore};
+use crate::fields::{
+    default_int, default_text, default_value, get_field, object_mut, restore_field,
+};
 use crate::printers::{
-    AGE, Column, NAME, field_description_in_version, number, row_with_name_and_age, string,
+    AGE, Column, NAME, field_description_in_version, integer_cell, row_with_name_and_age,
+    string_column,
 };
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, not_supported};
-use targets::targets;
+use crate::validation::{Errors, add_invalid, not_supported_unsorted};
+use targets::targets_cell;
 
 pub(crate) struct HorizontalPodAutoscaler;
 
 static COLUMNS: LazyLock<[Column; 7]> = LazyLock::new(|| {
     let column = |title, kind, field| {
-        string(
+        string_column(
             title,
             field_description_in_version("autoscaling", "v2", kind, &[field]),
         )
@@ -46,9 +49,9 @@ static COLUMNS: LazyLock<[Column; 7]> = LazyLock::new(|| {
 });
 
 const CPU_PERCENT_DEFAULT: i64 = 80;
-const WINDOW_MAX_SECONDS: i64 = 3600;
+const STABILIZATION_WINDOW_MAX_SECONDS: i64 = 3600;
 const PERIOD_MAX_SECONDS: i64 = 1800;
-const SOURCES: [&str; 5] = [
+const METRIC_SOURCE_TYPES: [&str; 5] = [
     "ContainerResource",
     "External",
     "Object",
@@ -81,12 +84,12 @@ impl Strategy for HorizontalPodAutoscaler {
         *object = std::mem::take(map_mut(&mut autoscaler, &[]));
     }
 
-    fn encoded_annotations(&self) -> &'static [&'static str] {
-        &conversion::ANNOTATIONS
+    fn annotations_not_in_partial_metadata(&self) -> &'static [&'static str] {
+        &conversion::V1_ANNOTATIONS
     }
 
     fn default(&self, object: &mut Value) {
-        conversion::take_annotations(object);
+        conversion::remove_v1_annotations(object);
         let Some(spec) = object_mut(object, "spec") else {
             return;
         };
@@ -99,8 +102,8 @@ impl Strategy for HorizontalPodAutoscaler {
         if let Some(behavior) = object_mut(spec, "behavior") {
             let percent = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
             let pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
-            default_rules(behavior, "scaleUp", json!([pods, percent]));
-            default_rules(behavior, "scaleDown", json!([percent]));
+            default_scaling_rules(behavior, "scaleUp", json!([pods, percent]));
+            default_scaling_rules(behavior, "scaleDown", json!([percent]));
             if let Some(up) = object_mut(behavior, "scaleUp") {
                 default_int(up, "stabilizationWindowSeconds", 0);
             }
@@ -151,7 +154,7 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
@@ -170,16 +173,16 @@ impl Strategy for HorizontalPodAutoscaler {
             now,
             [
                 format!("{}/{}", target_field("kind"), target_field("name")).into(),
-                targets(object).into(),
+                targets_cell(object).into(),
                 min.map_or("<unset>".into(), |m| m.to_string()).into(),
-                number(object, &["spec", "maxReplicas"]),
-                number(object, &["status", "currentReplicas"]),
+                integer_cell(object, &["spec", "maxReplicas"]),
+                integer_cell(object, &["status", "currentReplicas"]),
             ],
         )
     }
 }
 
-fn default_rules(behavior: &mut Value, key: &str, policies: Value) {
+fn default_scaling_rules(behavior: &mut Value, key: &str, policies: Value) {
     if behavior.get(key).is_none_or(Value::is_null) {
         behavior[key] = json!({});
     }
@@ -276,10 +279,18 @@ fn validate_metric(errors: &mut Errors, at: &Path, metric: &Value) {
     if kind.is_empty() {
         let why = "must specify a metric source type";
         errors.push(Error::required(&at.child("type"), why));
-    } else if !SOURCES.contains(&kind) {
+    } else if !METRIC_SOURCE_TYPES.contains(&kind) {
         // Upstream reports an unknown type twice: for the type, and for its missing source.
-        errors.push(not_supported(&at.child("type"), kind, &SOURCES));
-        errors.push(not_supported(&at.child("type"), kind, &SOURCES));
+        errors.push(not_supported_unsorted(
+            &at.child("type"),
+            kind,
+            &METRIC_SOURCE_TYPES,
+        ));
+        errors.push(not_supported_unsorted(
+            &at.child("type"),
+            kind,
+            &METRIC_SOURCE_TYPES,
+        ));
         return;
     }
     let key = source_field(kind);
@@ -329,20 +340,28 @@ fn validate_behavior(errors: &mut Errors, at: &Path, rules: &Value) {
         let why = "must be greater than or equal to zero";
         errors.push(Error::invalid(&path, window, why));
     }
-    if window > WINDOW_MAX_SECONDS {
-        let why = format!("must be less than or equal to {WINDOW_MAX_SECONDS}");
+    if window > STABILIZATION_WINDOW_MAX_SECONDS {
+        let why = format!("must be less than or equal to {STABILIZATION_WINDOW_MAX_SECONDS}");
         errors.push(Error::invalid(&path, window, why));
     }
     let policy = text(rules, &["selectPolicy"]);
     if !matches!(policy, "Max" | "Min" | "Disabled") {
         let known = ["Disabled", "Max", "Min"];
-        errors.push(not_supported(&at.child("selectPolicy"), policy, &known));
+        errors.push(not_supported_unsorted(
+            &at.child("selectPolicy"),
+            policy,
+            &known,
+        ));
     }
     for (i, p) in list(rules, &["policies"]).iter().enumerate() {
         let at = at.child("policies").index(i);
         let kind = text(p, &["type"]);
         if !matches!(kind, "Pods" | "Percent") {
-            errors.push(not_supported(&at.child("type"), kind, &["Percent", "Pods"]));
+            errors.push(not_supported_unsorted(
+                &at.child("type"),
+                kind,
+                &["Percent", "Pods"],
+            ));
         }
         for key in ["value", "periodSeconds"] {
             let n = int(p, &[key]).unwrap_or(0);

@@ -4,19 +4,21 @@ use jiff::Timestamp;
 use kontiki_api::object::int;
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME_DESCRIPTION, integer, row_with_name_and_age, string};
+use crate::printers::{
+    AGE, Column, NAME_DESCRIPTION, integer_column, row_with_name_and_age, string_column,
+};
 use crate::strategy::{KindOptions, Strategy};
 
 /// The API server's strategy for `Scale`: only table columns.
 pub struct Scale;
 
 static COLUMNS: [Column; 4] = [
-    string("Name", NAME_DESCRIPTION),
-    integer(
+    string_column("Name", NAME_DESCRIPTION),
+    integer_column(
         "Desired",
         "replicas is the desired number of instances for the scaled object.",
     ),
-    integer(
+    integer_column(
         "Available",
         "replicas is the actual number of observed instances of the scaled object.",
     ),

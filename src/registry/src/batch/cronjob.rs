@@ -7,10 +7,11 @@ use kontiki_api::object::{get, is_true, list, map_mut, name, text};
 use serde_json::{Value, json};
 
 use super::job;
-use crate::fields::{default_text, default_value, get_field, object_mut, restore};
-use crate::pod_spec::{default_template, workload_warnings};
+use crate::fields::{default_text, default_value, get_field, object_mut, restore_field};
+use crate::pod_spec::{default_pod_template, template_and_name_warnings};
 use crate::printers::{
-    AGE, Column, NAME, age, boolean, containers, integer, selector, since, string, wide,
+    AGE, Column, NAME, age, boolean_column, container_and_image_cells, format_time_since,
+    integer_column, selector_cell, string_column, wide_column,
 };
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_non_negative};
@@ -19,30 +20,30 @@ pub(crate) struct CronJob;
 
 static COLUMNS: [Column; 10] = [
     NAME,
-    string(
+    string_column(
         "Schedule",
         "The schedule in Cron format, see https://en.wikipedia.org/wiki/Cron.",
     ),
-    string(
+    string_column(
         "Timezone",
         "The time zone name for the given schedule, see https://en.wikipedia.org/wiki/List_of_tz_database_time_zones. If not specified, this will default to the time zone of the kube-controller-manager process. The set of valid time zone names and the time zone offset is loaded from the system-wide time zone database by the API server during CronJob validation and the controller manager during execution. If no system-wide time zone database can be found a bundled version of the database is used instead. If the time zone name becomes invalid during the lifetime of a CronJob or due to a change in host configuration, the controller will stop creating new new Jobs and will create a system event with the reason UnknownTimeZone. More information can be found in https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/#time-zones",
     ),
-    boolean(
+    boolean_column(
         "Suspend",
         "This flag tells the controller to suspend subsequent executions, it does not apply to already started executions.  Defaults to false.",
     ),
-    integer("Active", "A list of pointers to currently running jobs."),
-    string(
+    integer_column("Active", "A list of pointers to currently running jobs."),
+    string_column(
         "Last Schedule",
         "Information when was the last time the job was successfully scheduled.",
     ),
     AGE,
-    wide("Containers", "Names of each container in the template."),
-    wide(
+    wide_column("Containers", "Names of each container in the template."),
+    wide_column(
         "Images",
         "Images referenced by each container in the template.",
     ),
-    wide(
+    wide_column(
         "Selector",
         "A label query over pods that should match the pod count. Normally, the system sets this field for you. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#label-selectors",
     ),
@@ -50,7 +51,7 @@ static COLUMNS: [Column; 10] = [
 
 /// The limit for names: Jobs append a timestamp of 11 characters.
 const NAME_BYTES_MAX: usize = 52;
-const POLICIES: [&str; 3] = ["Allow", "Forbid", "Replace"];
+const CONCURRENCY_POLICIES: [&str; 3] = ["Allow", "Forbid", "Replace"];
 
 impl Strategy for CronJob {
     fn options(&self) -> KindOptions {
@@ -78,7 +79,7 @@ impl Strategy for CronJob {
         default_value(template, "metadata", json!({}));
         default_value(template, "spec", json!({}));
         if let Some(s) = object_mut(template, "spec") {
-            default_template(s);
+            default_pod_template(s);
         }
     }
 
@@ -103,11 +104,11 @@ impl Strategy for CronJob {
         let policy = text(spec, &["concurrencyPolicy"]);
         if policy.is_empty() {
             errors.push(Error::required(&at.child("concurrencyPolicy"), ""));
-        } else if !POLICIES.contains(&policy) {
+        } else if !CONCURRENCY_POLICIES.contains(&policy) {
             errors.push(Error::not_supported(
                 &at.child("concurrencyPolicy"),
                 policy,
-                &POLICIES,
+                &CONCURRENCY_POLICIES,
             ));
         }
         let template = get(spec, &["jobTemplate", "spec"]).unwrap_or(&Value::Null);
@@ -133,7 +134,7 @@ impl Strategy for CronJob {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
@@ -141,7 +142,7 @@ impl Strategy for CronJob {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        workload_warnings(&["spec", "jobTemplate", "spec", "template"], new, old)
+        template_and_name_warnings(&["spec", "jobTemplate", "spec", "template"], new, old)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -149,7 +150,8 @@ impl Strategy for CronJob {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] = containers(get(object, &["spec", "jobTemplate", "spec", "template"]));
+        let [names, images] =
+            container_and_image_cells(get(object, &["spec", "jobTemplate", "spec", "template"]));
         let last = text(object, &["status", "lastScheduleTime"]);
         let zone = get(object, &["spec", "timeZone"])
             .and_then(Value::as_str)
@@ -168,12 +170,12 @@ impl Strategy for CronJob {
             if last.is_empty() {
                 "<none>".into()
             } else {
-                since(last, now).into()
+                format_time_since(last, now).into()
             },
             age(object, now),
             names,
             images,
-            selector(get(object, &["spec", "jobTemplate", "spec", "selector"])),
+            selector_cell(get(object, &["spec", "jobTemplate", "spec", "selector"])),
         ]
     }
 }
@@ -220,30 +222,33 @@ fn validate_schedule(errors: &mut Errors, at: &Path, spec: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
-    fn cron(spec: Value) -> Vec<String> {
+    fn error_fields(spec: Value) -> Vec<String> {
         let mut o = json!({"metadata": {"name": "c"}, "spec": {"schedule": "@daily", "jobTemplate": {"spec": {"template":
             {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i:1"}]}}}}}});
         o["spec"]
             .as_object_mut()
             .expect("an object")
             .extend(spec.as_object().expect("an object").clone());
-        fields(&CronJob.validate(&cx(), &defaulted(&CronJob, o)))
+        error_paths(&CronJob.validate(&cx(), &defaulted(&CronJob, o)))
     }
 
     #[test]
     fn invalid_fields_are_reported() {
-        assert!(cron(json!({})).is_empty());
-        assert_eq!(cron(json!({"schedule": "x"})), ["spec.schedule"]);
-        assert_eq!(cron(json!({"schedule": ""})), ["spec.schedule"]);
+        assert!(error_fields(json!({})).is_empty());
+        assert_eq!(error_fields(json!({"schedule": "x"})), ["spec.schedule"]);
+        assert_eq!(error_fields(json!({"schedule": ""})), ["spec.schedule"]);
         assert_eq!(
-            cron(json!({"schedule": "TZ=UTC 0 * * * *"})),
+            error_fields(json!({"schedule": "TZ=UTC 0 * * * *"})),
             ["spec.schedule"]
         );
-        assert_eq!(cron(json!({"timeZone": "Nope/Nope"})), ["spec.timeZone"]);
         assert_eq!(
-            cron(json!({"concurrencyPolicy": "x"})),
+            error_fields(json!({"timeZone": "Nope/Nope"})),
+            ["spec.timeZone"]
+        );
+        assert_eq!(
+            error_fields(json!({"concurrencyPolicy": "x"})),
             ["spec.concurrencyPolicy"]
         );
     }

@@ -10,10 +10,14 @@ use kontiki_api::object::{get, int, is_true, list, map_mut, name, text, uid};
 use serde_json::{Value, json};
 
 use crate::fields::{
-    default_text, default_value, get_field, items_mut, object_mut, restore, semantically_equal,
+    default_text, default_value, get_field, items_mut, object_mut, restore_field,
+    semantically_equal,
 };
-use crate::pod_spec::{default_template, workload_warnings};
-use crate::printers::{AGE, Column, NAME, age, containers, human_duration, selector, string, wide};
+use crate::pod_spec::{default_pod_template, template_and_name_warnings};
+use crate::printers::{
+    AGE, Column, NAME, age, container_and_image_cells, human_duration, selector_cell,
+    string_column, wide_column,
+};
 use crate::strategy::{
     CLIENT_WRITABLE_METADATA, Context, GarbageCollectionPolicy, KindOptions, Strategy,
 };
@@ -25,30 +29,30 @@ pub(crate) struct Job;
 
 static COLUMNS: [Column; 8] = [
     NAME,
-    string("Status", "Status of the job."),
-    string(
+    string_column("Status", "Status of the job."),
+    string_column(
         "Completions",
         "The number of pods which reached phase Succeeded. The value increases monotonically for a given spec. However, it may decrease in reaction to scale down of elastic indexed jobs.",
     ),
-    string("Duration", "Time required to complete the job."),
+    string_column("Duration", "Time required to complete the job."),
     AGE,
-    wide("Containers", "Names of each container in the template."),
-    wide(
+    wide_column("Containers", "Names of each container in the template."),
+    wide_column(
         "Images",
         "Images referenced by each container in the template.",
     ),
-    wide(
+    wide_column(
         "Selector",
         "A label query over pods that should match the pod count. Normally, the system sets this field for you. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#label-selectors",
     ),
 ];
 
 /// The label of pods with the uid of their Job.
-pub(crate) const CONTROLLER_UID: &str = "batch.kubernetes.io/controller-uid";
+pub(crate) const CONTROLLER_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 /// The label of pods with the name of their Job.
-const JOB_NAME: &str = "batch.kubernetes.io/job-name";
+const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 /// The default of `backoffLimit`.
-const BACKOFF_LIMIT: i64 = 6;
+const BACKOFF_LIMIT_DEFAULT: i64 = 6;
 
 impl Strategy for Job {
     fn options(&self) -> KindOptions {
@@ -56,7 +60,7 @@ impl Strategy for Job {
             categories: &["all"],
             has_generation: true,
             garbage_collection: GarbageCollectionPolicy::OrphanDependents,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             propagation_warning: Some(
                 "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning",
             ),
@@ -91,7 +95,7 @@ impl Strategy for Job {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -110,7 +114,7 @@ impl Strategy for Job {
         errors
     }
 
-    fn field<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         let count = || {
             int(object, &["status", "succeeded"])
                 .unwrap_or_default()
@@ -124,7 +128,7 @@ impl Strategy for Job {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        workload_warnings(&["spec", "template"], new, old)
+        template_and_name_warnings(&["spec", "template"], new, old)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -132,16 +136,16 @@ impl Strategy for Job {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] = containers(get(object, &["spec", "template"]));
+        let [names, images] = container_and_image_cells(get(object, &["spec", "template"]));
         vec![
             name(object).into(),
-            status(object).into(),
-            completions(object).into(),
-            duration(object, now).into(),
+            status_cell(object).into(),
+            completions_cell(object).into(),
+            duration_cell(object, now).into(),
             age(object, now),
             names,
             images,
-            selector(get(object, &["spec", "selector"])),
+            selector_cell(get(object, &["spec", "selector"])),
         ]
     }
 }
@@ -155,7 +159,7 @@ pub(crate) fn default_spec(spec: &mut Value) {
     let limit = if get_field(spec, "backoffLimitPerIndex").is_some() {
         i64::from(i32::MAX)
     } else {
-        BACKOFF_LIMIT
+        BACKOFF_LIMIT_DEFAULT
     };
     default_value(spec, "backoffLimit", limit);
     default_text(spec, "completionMode", "NonIndexed");
@@ -174,7 +178,7 @@ pub(crate) fn default_spec(spec: &mut Value) {
             }
         }
     }
-    default_template(spec);
+    default_pod_template(spec);
 }
 
 /// Generates the selector, which matches the uid of the Job.
@@ -183,43 +187,43 @@ fn generate_selector(object: &mut Value) {
     let labels = map_mut(object, &["spec", "template", "metadata", "labels"]);
     for (key, value) in [
         ("controller-uid", &job_uid),
-        (CONTROLLER_UID, &job_uid),
+        (CONTROLLER_UID_LABEL, &job_uid),
         ("job-name", &job_name),
-        (JOB_NAME, &job_name),
+        (JOB_NAME_LABEL, &job_name),
     ] {
         labels.insert(key.into(), value.as_str().into());
     }
     let selected = map_mut(object, &["spec", "selector", "matchLabels"]);
     selected
-        .entry(CONTROLLER_UID)
+        .entry(CONTROLLER_UID_LABEL)
         .or_insert_with(|| job_uid.into());
 }
 
-fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
+fn true_condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
     let all = list(object, &["status", "conditions"]).iter();
     all.into_iter()
         .find(|c| text(c, &["type"]) == kind && text(c, &["status"]) == "True")
 }
 
-fn status(object: &Value) -> &'static str {
-    if condition(object, "Complete").is_some() {
+fn status_cell(object: &Value) -> &'static str {
+    if true_condition(object, "Complete").is_some() {
         "Complete"
-    } else if condition(object, "Failed").is_some() {
+    } else if true_condition(object, "Failed").is_some() {
         "Failed"
     } else if !text(object, &["metadata", "deletionTimestamp"]).is_empty() {
         "Terminating"
-    } else if condition(object, "Suspended").is_some() {
+    } else if true_condition(object, "Suspended").is_some() {
         "Suspended"
-    } else if condition(object, "FailureTarget").is_some() {
+    } else if true_condition(object, "FailureTarget").is_some() {
         "FailureTarget"
-    } else if condition(object, "SuccessCriteriaMet").is_some() {
+    } else if true_condition(object, "SuccessCriteriaMet").is_some() {
         "SuccessCriteriaMet"
     } else {
         "Running"
     }
 }
 
-fn completions(object: &Value) -> String {
+fn completions_cell(object: &Value) -> String {
     let done = int(object, &["status", "succeeded"]).unwrap_or_default();
     match (
         int(object, &["spec", "completions"]),
@@ -231,13 +235,13 @@ fn completions(object: &Value) -> String {
     }
 }
 
-fn duration(object: &Value, now: Timestamp) -> String {
+fn duration_cell(object: &Value, now: Timestamp) -> String {
     let time = |key: &str| text(object, &["status", key]).parse::<Timestamp>().ok();
     let Some(start) = time("startTime") else {
         return String::new();
     };
     let ended = time("completionTime").or_else(|| {
-        condition(object, "Failed").and_then(|c| text(c, &["lastTransitionTime"]).parse().ok())
+        true_condition(object, "Failed").and_then(|c| text(c, &["lastTransitionTime"]).parse().ok())
     });
     human_duration(ended.unwrap_or(now).as_second() - start.as_second())
 }

@@ -8,8 +8,8 @@ use jiff::Timestamp;
 use kontiki_api::object::{int, list, map_mut, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::restore;
-use crate::printers::{AGE, Column, NAME, age, field_description, human_duration, string};
+use crate::fields::restore_field;
+use crate::printers::{AGE, Column, NAME, age, field_description, human_duration, string_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
@@ -31,10 +31,10 @@ static COLUMNS: LazyLock<[Column; 6]> = LazyLock::new(|| {
     [
         NAME,
         AGE,
-        string("SignerName", SIGNER_DESCRIPTION),
-        string("Requestor", "Base64-encoded PKCS#10 CSR data"),
-        string("RequestedDuration", duration),
-        string(
+        string_column("SignerName", SIGNER_DESCRIPTION),
+        string_column("Requestor", "Base64-encoded PKCS#10 CSR data"),
+        string_column("RequestedDuration", duration),
+        string_column(
             "Condition",
             "Conditions applied to the request, such as approval or denial.",
         ),
@@ -45,7 +45,7 @@ impl Strategy for CertificateSigningRequest {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["csr"],
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -79,8 +79,8 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "spec");
-        restore(new, old, "status");
+        restore_field(new, old, "spec");
+        restore_field(new, old, "status");
     }
 
     /// Spec and status are immutable here, and were validated when they were written.
@@ -109,7 +109,7 @@ impl Strategy for CertificateSigningRequest {
         &["spec.signerName"]
     }
 
-    fn field<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         (field == "spec.signerName").then(|| text(object, &["spec", "signerName"]).into())
     }
 
@@ -158,7 +158,7 @@ fn condition_summary(object: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{NOW, cx, fields};
+    use crate::testing::{NOW, cx, error_paths};
 
     const CSR: CertificateSigningRequest = CertificateSigningRequest;
 
@@ -170,14 +170,14 @@ mod tests {
         json!({"spec": {"signerName": "a.b/c"}, "status": {"conditions": all}})
     }
 
-    fn updated(subresource: &'static str, new: &Value, old: &Value) -> (Value, Vec<String>) {
+    fn update_status(subresource: &'static str, new: &Value, old: &Value) -> (Value, Vec<String>) {
         let cx = Context {
             subresource,
             ..cx()
         };
         let mut new = new.clone();
         CSR.prepare_for_status_update(&cx, &mut new, old);
-        let errors = fields(&CSR.validate_status_update(&cx, &new, old));
+        let errors = error_paths(&CSR.validate_status_update(&cx, &new, old));
         (new, errors)
     }
 
@@ -195,26 +195,27 @@ mod tests {
     #[test]
     fn only_the_approval_subresource_changes_decisions() {
         let (pending, approved) = (with_conditions(&[]), with_conditions(&["Approved"]));
-        let (new, errors) = updated("approval", &approved, &pending);
+        let (new, errors) = update_status("approval", &approved, &pending);
         assert_eq!(errors, [""; 0]);
         let condition = &new["status"]["conditions"][0];
         assert_eq!(condition["lastUpdateTime"], NOW);
         assert_eq!(condition["lastTransitionTime"], NOW);
-        let (_, errors) = updated("status", &approved, &pending);
+        let (_, errors) = update_status("status", &approved, &pending);
         assert_eq!(errors, ["status.conditions"]);
         for subresource in ["status", "approval"] {
-            let (_, errors) = updated(subresource, &pending, &new);
+            let (_, errors) = update_status(subresource, &pending, &new);
             assert_eq!(
                 errors,
                 ["status.conditions"],
                 "an approval cannot be removed"
             );
         }
-        let (_, errors) = updated("approval", &with_conditions(&["Approved", "Denied"]), &new);
+        let (_, errors) =
+            update_status("approval", &with_conditions(&["Approved", "Denied"]), &new);
         assert_eq!(errors, ["status.conditions[1].type"]);
         let mut other = new.clone();
         other["status"]["conditions"][0]["message"] = "because".into();
-        assert_eq!(updated("status", &other, &new).0, new);
+        assert_eq!(update_status("status", &other, &new).0, new);
     }
 
     #[test]
@@ -223,19 +224,22 @@ mod tests {
         let mut new = old.clone();
         // The value is `-----BEGIN` in base64.
         new["status"]["certificate"] = "LS0tLS1CRUdJTg==".into();
-        assert_eq!(updated("status", &new, &old).1, ["status.certificate"]);
-        let (reset, errors) = updated("status", &old, &new);
+        assert_eq!(
+            update_status("status", &new, &old).1,
+            ["status.certificate"]
+        );
+        let (reset, errors) = update_status("status", &old, &new);
         assert_eq!(errors, ["status.certificate"], "{reset}");
     }
 
     #[test]
     fn the_row_shows_the_conditions() {
-        for (types, words) in [
+        for (types, expected) in [
             (&[][..], "Pending"),
             (&["Approved", "Failed"], "Approved,Failed"),
             (&["Denied"], "Denied"),
         ] {
-            assert_eq!(condition_summary(&with_conditions(types)), words);
+            assert_eq!(condition_summary(&with_conditions(types)), expected);
         }
         let mut issued = with_conditions(&["Approved"]);
         issued["status"]["certificate"] = "eA==".into();

@@ -5,7 +5,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{int, text};
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_non_negative};
 
@@ -13,7 +13,7 @@ pub(crate) struct Lease;
 
 static COLUMNS: [Column; 3] = [
     NAME,
-    string(
+    string_column(
         "Holder",
         "holderIdentity contains the identity of the holder of a current lease. If Coordinated Leader Election is used, the holder identity must be equal to the elected LeaseCandidate.metadata.name field.",
     ),
@@ -65,13 +65,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn durations_are_positive_and_counts_not_negative() {
         let o = json!({"spec": {"leaseDurationSeconds": 0, "leaseTransitions": -1}});
         assert_eq!(
-            fields(&Lease.validate(&cx(), &o)),
+            error_paths(&Lease.validate(&cx(), &o)),
             ["spec.leaseDurationSeconds", "spec.leaseTransitions"]
         );
         assert!(

@@ -6,7 +6,7 @@ use kontiki_api::object::is_true;
 use serde_json::{Map, Value};
 
 use crate::fields::semantically_equal;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, config_key_errors};
 
@@ -17,7 +17,7 @@ pub(crate) struct ConfigMap;
 
 static COLUMNS: [Column; 3] = [
     NAME,
-    string(
+    string_column(
         "Data",
         "Data contains the configuration data. Each key must consist of alphanumeric characters, '-', '_' or '.'. Values with non-UTF-8 byte sequences must use the BinaryData field. The keys stored in Data must not overlap with the keys in the BinaryData field, this is enforced during validation process.",
     ),
@@ -28,7 +28,7 @@ impl Strategy for ConfigMap {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["cm"],
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -61,7 +61,7 @@ impl Strategy for ConfigMap {
                 key,
                 config_key_errors(key),
             );
-            bytes += decoded_bytes(value);
+            bytes += base64_decoded_len(value);
         }
         if bytes > DATA_BYTES_MAX {
             errors.push(Error::too_long(&Path::root(), DATA_BYTES_MAX));
@@ -98,7 +98,7 @@ fn map<'a>(object: &'a Value, key: &str) -> Option<&'a Map<String, Value>> {
 }
 
 /// The length of decoded base64 text, in bytes.
-pub(crate) fn decoded_bytes(value: &Value) -> usize {
+pub(crate) fn base64_decoded_len(value: &Value) -> usize {
     let text = value.as_str().unwrap_or_default();
     (text.len() / 4 * 3).saturating_sub(text.bytes().rev().take_while(|c| *c == b'=').count())
 }
@@ -108,13 +108,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn keys_are_valid_and_unique() {
         let o = json!({"data": {"a b": "1", "c": "1"}, "binaryData": {"c": "AAE="}});
         assert_eq!(
-            fields(&ConfigMap.validate(&cx(), &o)),
+            error_paths(&ConfigMap.validate(&cx(), &o)),
             ["data[a b]", "data[c]"]
         );
     }
@@ -130,7 +130,7 @@ mod tests {
         let old = json!({"immutable": true, "data": {"a": "1"}});
         let new = json!({"data": {"a": "2"}});
         assert_eq!(
-            fields(&ConfigMap.validate_update(&cx(), &new, &old)),
+            error_paths(&ConfigMap.validate_update(&cx(), &new, &old)),
             ["immutable", "data"]
         );
         assert!(ConfigMap.validate_update(&cx(), &old, &old).is_empty());

@@ -7,17 +7,18 @@ use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
 use crate::fields::{default_text, items_mut};
-use crate::printers::{AGE, Column, NAME, or_none, row_with_name_and_age, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
-    Errors, PORT_RANGE, add_invalid, is_port, not_supported, validate_endpoint_ip, validate_ip,
+    Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port, not_supported_unsorted,
+    validate_endpoint_ip, validate_ip,
 };
 
 pub(crate) struct Endpoints;
 
 static COLUMNS: [Column; 3] = [
     NAME,
-    string(
+    string_column(
         "Endpoints",
         "The set of all endpoints is the union of all subsets. Addresses are placed into subsets according to the IPs they share. A single address with multiple ports, some of which are ready and some of which are not (because they come from different containers) will result in the address being displayed in different subsets for the different ports. No address will appear in both Addresses and NotReadyAddresses in the same subset. Sets of addresses and ports that comprise a service.",
     ),
@@ -33,7 +34,7 @@ impl Strategy for Endpoints {
         KindOptions {
             short_names: &["ep"],
             allow_create_on_update: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             deprecation_warning: Some(
                 "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice",
             ),
@@ -81,7 +82,7 @@ impl Strategy for Endpoints {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(object, now, [first_endpoints(object)])
+        row_with_name_and_age(object, now, [endpoints_cell(object)])
     }
 }
 
@@ -123,14 +124,22 @@ fn validate_port(errors: &mut Errors, at: &Path, port: &Value, needs_name: bool)
         add_invalid(errors, &at.child("name"), name, names::dns1123_label(name));
     }
     let number = int(port, &["port"]).unwrap_or_default();
-    if !is_port(number) {
-        errors.push(Error::invalid(&at.child("port"), number, PORT_RANGE));
+    if !is_valid_port(number) {
+        errors.push(Error::invalid(
+            &at.child("port"),
+            number,
+            PORT_RANGE_MESSAGE,
+        ));
     }
     let protocol = text(port, &["protocol"]);
     if protocol.is_empty() {
         errors.push(Error::required(&at.child("protocol"), ""));
     } else if !PROTOCOLS.contains(&protocol) {
-        errors.push(not_supported(&at.child("protocol"), protocol, &PROTOCOLS));
+        errors.push(not_supported_unsorted(
+            &at.child("protocol"),
+            protocol,
+            &PROTOCOLS,
+        ));
     }
     let app = text(port, &["appProtocol"]);
     if !app.is_empty() {
@@ -144,7 +153,7 @@ fn validate_port(errors: &mut Errors, at: &Path, port: &Value, needs_name: bool)
 }
 
 /// The first endpoints and the number of the others.
-fn first_endpoints(object: &Value) -> Value {
+fn endpoints_cell(object: &Value) -> Value {
     let (mut out, mut count) = (Vec::new(), 0);
     let mut add = |text: String| {
         if count < SHOWN_MAX {
@@ -178,7 +187,7 @@ fn first_endpoints(object: &Value) -> Value {
     } else {
         String::new()
     };
-    or_none(&format!("{}{more}", out.join(",")))
+    text_or_none(&format!("{}{more}", out.join(",")))
 }
 
 /// The errors of a port name in an EndpointSlice; it may be empty.
@@ -195,14 +204,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn addresses_and_ports_are_validated() {
         let o = json!({"subsets": [{"addresses": [{"ip": "127.0.0.1"}, {"ip": "x"}],
             "ports": [{"port": 0, "protocol": "TCP"}, {"name": "a", "port": 1, "protocol": "x"}]}, {}]});
         assert_eq!(
-            fields(&Endpoints.validate(&cx(), &o)),
+            error_paths(&Endpoints.validate(&cx(), &o)),
             [
                 "subsets[0].addresses[0].ip",
                 "subsets[0].addresses[1].ip",
@@ -225,9 +234,9 @@ mod tests {
             json!({"subsets": [{"addresses": ips, "ports": [{"port": 80}]}]}),
         );
         assert_eq!(
-            first_endpoints(&o),
+            endpoints_cell(&o),
             "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 2 more..."
         );
-        assert_eq!(first_endpoints(&json!({})), "<none>");
+        assert_eq!(endpoints_cell(&json!({})), "<none>");
     }
 }

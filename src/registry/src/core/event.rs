@@ -14,63 +14,67 @@ use kontiki_api::{GroupVersion, names};
 use serde_json::{Map, Value};
 
 use crate::fields::get_field;
-use crate::printers::{Column, WIDE_NAME, since, string, wide};
+use crate::printers::{Column, WIDE_NAME, format_time_since, string_column, wide_column};
 use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_immutable};
 
 pub(crate) struct Event {
     /// Whether the rules of `events.k8s.io/v1` apply.
-    pub(crate) strict: bool,
+    pub(crate) is_events_group: bool,
 }
 
 static COLUMNS: [Column; 10] = [
-    string(
+    string_column(
         "Last Seen",
         "The time at which the most recent occurrence of this event was recorded.",
     ),
-    string(
+    string_column(
         "Type",
         "Type of this event (Normal, Warning), new types could be added in the future",
     ),
-    string(
+    string_column(
         "Reason",
         "This should be a short, machine understandable string that gives the reason for the transition into the object's current status.",
     ),
-    string("Object", "The object that this event is about."),
-    wide(
+    string_column("Object", "The object that this event is about."),
+    wide_column(
         "Subobject",
         "If referring to a piece of an object instead of an entire object, this string should contain a valid JSON/Go field access statement, such as desiredState.manifest.containers[2]. For example, if the object reference is to a container within a pod, this would take on a value like: \"spec.containers{name}\" (where \"name\" refers to the name of the container that triggered the event) or if no container name is specified \"spec.containers[2]\" (container with index 2 in this pod). This syntax is chosen only to have some well-defined way of referencing a part of an object.",
     ),
-    wide(
+    wide_column(
         "Source",
         "The component reporting this event. Should be a short machine understandable string.",
     ),
-    string(
+    string_column(
         "Message",
         "A human-readable description of the status of this operation.",
     ),
-    wide(
+    wide_column(
         "First Seen",
         "The time at which the event was first recorded. (Time of server receipt is in TypeMeta.)",
     ),
-    wide("Count", "The number of times this event has occurred."),
+    wide_column("Count", "The number of times this event has occurred."),
     WIDE_NAME,
 ];
 
 /// Namespaces for events about cluster-scoped objects.
-const CLUSTER_NAMESPACES: [&str; 2] = ["default", "kube-system"];
+const NAMESPACES_FOR_CLUSTER_SCOPED_OBJECTS: [&str; 2] = ["default", "kube-system"];
 /// The limit for reason, action and reporting instance in `events.k8s.io`.
-const WORD_BYTES_MAX: usize = 128;
+const SHORT_FIELD_BYTES_MAX: usize = 128;
 /// The limit for the note in `events.k8s.io`.
 const NOTE_BYTES_MAX: usize = 1024;
 
-/// Reads a field that is named `old` in `v1` and `new` in `events.k8s.io/v1`.
-fn versioned_field<'a>(o: &'a Value, old: &str, new: &str) -> Option<&'a Value> {
-    get_field(o, old).or_else(|| get_field(o, new))
+/// Reads a field that is named `core_name` in `v1` and `events_group_name` in `events.k8s.io/v1`.
+fn versioned_field<'a>(
+    o: &'a Value,
+    core_name: &str,
+    events_group_name: &str,
+) -> Option<&'a Value> {
+    get_field(o, core_name).or_else(|| get_field(o, events_group_name))
 }
 
-fn versioned_text<'a>(o: &'a Value, old: &str, new: &str) -> &'a str {
-    versioned_field(o, old, new)
+fn versioned_text<'a>(o: &'a Value, core_name: &str, events_group_name: &str) -> &'a str {
+    versioned_field(o, core_name, events_group_name)
         .and_then(Value::as_str)
         .unwrap_or_default()
 }
@@ -85,7 +89,7 @@ impl Strategy for Event {
             short_names: &["ev"],
             allow_create_on_update: true,
             garbage_collection: GarbageCollectionPolicy::Unsupported,
-            metadata_validation_passes_on_update: if self.strict { 3 } else { 2 },
+            upstream_metadata_error_repeats: if self.is_events_group { 3 } else { 2 },
             ..KindOptions::default()
         }
     }
@@ -106,15 +110,15 @@ impl Strategy for Event {
     }
 
     fn to_storage_field_name(&self, served: &str) -> String {
-        if self.strict {
-            conversion::core_field(served)
+        if self.is_events_group {
+            conversion::to_core_selector_field(served)
         } else {
             served.to_owned()
         }
     }
 
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
-        if self.strict {
+        if self.is_events_group {
             return names::dns1123_subdomain(if prefix {
                 name.trim_end_matches('-')
             } else {
@@ -133,7 +137,7 @@ impl Strategy for Event {
         };
         let involved_namespace = text(involved_object(object), &["namespace"]);
         let matches = if involved_namespace.is_empty() {
-            CLUSTER_NAMESPACES.contains(&event_namespace)
+            NAMESPACES_FOR_CLUSTER_SCOPED_OBJECTS.contains(&event_namespace)
         } else {
             involved_namespace == event_namespace
         };
@@ -146,17 +150,17 @@ impl Strategy for Event {
                 "does not match event.namespace",
             ));
         }
-        if self.strict || has_event_time {
-            validate_reporter(&mut errors, object, self.strict);
+        if self.is_events_group || has_event_time {
+            validate_reporter(&mut errors, object, self.is_events_group);
         }
-        if self.strict {
-            validate_newer_group(&mut errors, object, has_event_time);
+        if self.is_events_group {
+            validate_events_group_rules(&mut errors, object, has_event_time);
         }
         errors
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
-        if !self.strict {
+        if !self.is_events_group {
             return self.validate(cx, new);
         }
         let mut errors = Errors::new();
@@ -193,7 +197,7 @@ impl Strategy for Event {
         errors
     }
 
-    fn field<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         if !self.selectable_fields().contains(&field) {
             return None;
         }
@@ -213,7 +217,7 @@ impl Strategy for Event {
 
     fn selectable_fields(&self) -> &'static [&'static str] {
         // The API server has already translated the field names to `v1`.
-        if self.strict {
+        if self.is_events_group {
             return &[
                 "involvedObject.kind",
                 "involvedObject.namespace",
@@ -271,7 +275,7 @@ impl Strategy for Event {
         });
         let involved = involved_object(object);
         vec![
-            since(last, now).into(),
+            format_time_since(last, now).into(),
             text(object, &["type"]).into(),
             text(object, &["reason"]).into(),
             format!(
@@ -283,7 +287,7 @@ impl Strategy for Event {
             text(involved, &["fieldPath"]).into(),
             source(object).into(),
             versioned_text(object, "message", "note").trim().into(),
-            since(first, now).into(),
+            format_time_since(first, now).into(),
             count.unwrap_or(1).into(),
             kontiki_api::object::name(object).into(),
         ]
@@ -316,7 +320,7 @@ fn source(object: &Value) -> String {
 }
 
 /// Events with an `eventTime` have to name the component that reports them.
-fn validate_reporter(errors: &mut Errors, object: &Value, strict: bool) {
+fn validate_reporter(errors: &mut Errors, object: &Value, is_events_group: bool) {
     let controller = versioned_text(object, "reportingComponent", "reportingController");
     let path = Path::new("reportingController");
     if controller.is_empty() {
@@ -327,15 +331,15 @@ fn validate_reporter(errors: &mut Errors, object: &Value, strict: bool) {
         let value = text(object, &[key]);
         if value.is_empty() {
             errors.push(Error::required(&Path::new(key), ""));
-        } else if value.len() > WORD_BYTES_MAX && (strict || key != "reason") {
-            let why = format!("can have at most {WORD_BYTES_MAX} characters");
+        } else if value.len() > SHORT_FIELD_BYTES_MAX && (is_events_group || key != "reason") {
+            let why = format!("can have at most {SHORT_FIELD_BYTES_MAX} characters");
             errors.push(Error::invalid(&Path::new(key), "", why));
         }
     }
 }
 
 /// The additional rules of `events.k8s.io`.
-fn validate_newer_group(errors: &mut Errors, object: &Value, has_event_time: bool) {
+fn validate_events_group_rules(errors: &mut Errors, object: &Value, has_event_time: bool) {
     if !has_event_time {
         errors.push(Error::required(&Path::new("eventTime"), ""));
     }
@@ -384,20 +388,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
-    const OLD: Event = Event { strict: false };
-    const NEW: Event = Event { strict: true };
+    const CORE_EVENT: Event = Event {
+        is_events_group: false,
+    };
+    const EVENTS_GROUP_EVENT: Event = Event {
+        is_events_group: true,
+    };
 
     #[test]
     fn events_are_in_the_namespace_of_their_object() {
         assert!(
-            OLD.validate(&cx(), &json!({"involvedObject": {"namespace": "ns"}}))
+            CORE_EVENT
+                .validate(&cx(), &json!({"involvedObject": {"namespace": "ns"}}))
                 .is_empty()
         );
         let wrong = json!({"involvedObject": {"namespace": "other"}});
         assert_eq!(
-            fields(&OLD.validate(&cx(), &wrong)),
+            error_paths(&CORE_EVENT.validate(&cx(), &wrong)),
             ["involvedObject.namespace"]
         );
     }
@@ -406,19 +415,19 @@ mod tests {
     fn events_k8s_io_has_stricter_rules() {
         let o = json!({"eventTime": "2020-01-01T00:00:00.000000Z", "reportingComponent": "a/b", "reportingInstance": "i",
             "action": "A", "reason": "R", "type": "Normal", "involvedObject": {"namespace": "ns"}});
-        assert!(NEW.validate(&cx(), &o).is_empty());
+        assert!(EVENTS_GROUP_EVENT.validate(&cx(), &o).is_empty());
         let mut bad = o.clone();
         bad["type"] = "x".into();
         bad["eventTime"] = Value::Null;
         bad["count"] = 1.into();
         assert_eq!(
-            fields(&NEW.validate(&cx(), &bad)),
+            error_paths(&EVENTS_GROUP_EVENT.validate(&cx(), &bad)),
             ["eventTime", "type", "count"]
         );
         let mut changed = o.clone();
         changed["reason"] = "S".into();
         assert_eq!(
-            fields(&NEW.validate_update(&cx(), &changed, &o)),
+            error_paths(&EVENTS_GROUP_EVENT.validate_update(&cx(), &changed, &o)),
             ["reason", "reason"]
         );
     }
@@ -428,14 +437,14 @@ mod tests {
         let now = "2020-01-01T00:01:00Z".parse().expect("a time");
         let old = json!({"metadata": {"name": "e"}, "involvedObject": {"kind": "Pod", "name": "p"}, "type": "Normal",
             "source": {"component": "c", "host": "h"}, "lastTimestamp": "2020-01-01T00:00:00Z", "count": 2});
-        let row = OLD.row(&old, now);
+        let row = CORE_EVENT.row(&old, now);
         assert_eq!(
             (&row[0], &row[3], &row[5], &row[8]),
             (&json!("60s"), &json!("pod/p"), &json!("c, h"), &json!(2))
         );
         let new = json!({"regarding": {"kind": "Pod", "name": "p"}, "reportingController": "c", "reportingInstance": "i",
             "note": "n ", "eventTime": "2020-01-01T00:00:30.000000Z", "series": {"count": 3}});
-        let row = NEW.row(&new, now);
+        let row = EVENTS_GROUP_EVENT.row(&new, now);
         assert_eq!(
             (&row[0], &row[5], &row[6], &row[8]),
             (&json!("30s"), &json!("c, i"), &json!("n"), &json!(3))
@@ -445,9 +454,26 @@ mod tests {
     #[test]
     fn selectable_fields_depend_on_the_group() {
         let o = json!({"involvedObject": {"name": "p"}, "source": {"component": "c"}});
-        assert_eq!(OLD.field(&o, "involvedObject.name").as_deref(), Some("p"));
-        assert_eq!(NEW.field(&o, "involvedObject.name").as_deref(), Some("p"));
-        assert_eq!(OLD.field(&o, "source").as_deref(), Some("c"));
-        assert!(NEW.field(&o, "reportingComponent").is_none());
+        assert_eq!(
+            CORE_EVENT
+                .selectable_field_value(&o, "involvedObject.name")
+                .as_deref(),
+            Some("p")
+        );
+        assert_eq!(
+            EVENTS_GROUP_EVENT
+                .selectable_field_value(&o, "involvedObject.name")
+                .as_deref(),
+            Some("p")
+        );
+        assert_eq!(
+            CORE_EVENT.selectable_field_value(&o, "source").as_deref(),
+            Some("c")
+        );
+        assert!(
+            EVENTS_GROUP_EVENT
+                .selectable_field_value(&o, "reportingComponent")
+                .is_none()
+        );
     }
 }

@@ -187,12 +187,15 @@ fn validate_order(errors: &mut Errors, at: &Path, limit: &Value, resource: &str)
         ("default", &max, "default", &default, "max", &max),
     ];
     for (field, reported, low_name, low, high_name, high) in pairs {
-        let (Some((l, low_text)), Some((h, high_text)), Some((_, reported_text))) =
-            (low, high, reported)
+        let (
+            Some((low_quantity, low_text)),
+            Some((high_quantity, high_text)),
+            Some((_, reported_text)),
+        ) = (low, high, reported)
         else {
             continue;
         };
-        if l > h {
+        if low_quantity > high_quantity {
             let why = format!(
                 "{} {low_text} is greater than {} {high_text}",
                 names(low_name),
@@ -210,15 +213,15 @@ fn validate_order(errors: &mut Errors, at: &Path, limit: &Value, resource: &str)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
-    fn range(limit: Value) -> Value {
+    fn defaulted_limit_range(limit: Value) -> Value {
         defaulted(&LimitRange, json!({"spec": {"limits": [limit]}}))
     }
 
     #[test]
     fn defaults_follow_from_max_and_min() {
-        let o = range(
+        let o = defaulted_limit_range(
             json!({"type": "Container", "max": {"cpu": "2"}, "min": {"cpu": "1", "memory": "1Gi"}}),
         );
         let limit = &o["spec"]["limits"][0];
@@ -231,20 +234,20 @@ mod tests {
 
     #[test]
     fn min_default_and_max_are_in_order() {
-        let o = range(
+        let o = defaulted_limit_range(
             json!({"type": "Container", "max": {"cpu": "2"}, "min": {"cpu": "3"}, "default": {"cpu": "1"}}),
         );
         assert_eq!(
-            fields(&LimitRange.validate(&cx(), &o)),
+            error_paths(&LimitRange.validate(&cx(), &o)),
             [
                 "spec.limits[0].min[cpu]",
                 "spec.limits[0].defaultRequest[cpu]",
                 "spec.limits[0].default[cpu]"
             ]
         );
-        let o = range(json!({"type": "Pod", "default": {"cpu": "1"}}));
+        let o = defaulted_limit_range(json!({"type": "Pod", "default": {"cpu": "1"}}));
         assert_eq!(
-            fields(&LimitRange.validate(&cx(), &o)),
+            error_paths(&LimitRange.validate(&cx(), &o)),
             ["spec.limits[0].default"]
         );
     }

@@ -8,14 +8,18 @@ use kontiki_api::names;
 use kontiki_api::object::{list, map_mut, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::{restore, set_label};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::fields::{restore_field, set_label};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid};
 
 pub(crate) struct Namespace;
 
-static COLUMNS: [Column; 3] = [NAME, string("Status", "The status of the namespace"), AGE];
+static COLUMNS: [Column; 3] = [
+    NAME,
+    string_column("Status", "The status of the namespace"),
+    AGE,
+];
 
 /// The label with the namespace's name, for selectors.
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
@@ -26,7 +30,7 @@ impl Strategy for Namespace {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["ns"],
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             has_spec_finalizers: true,
             ..KindOptions::default()
         }
@@ -86,8 +90,8 @@ impl Strategy for Namespace {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "spec");
-        restore(new, old, "status");
+        restore_field(new, old, "spec");
+        restore_field(new, old, "status");
     }
 
     fn validate_update(&self, _cx: &Context<'_>, _new: &Value, _old: &Value) -> Errors {
@@ -129,7 +133,7 @@ impl Strategy for Namespace {
         )]
     }
 
-    fn field<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         (field == "status.phase").then(|| text(object, &["status", "phase"]).into())
     }
 

@@ -9,34 +9,34 @@ use kontiki_api::names;
 use kontiki_api::object::{get, is_true, list, map_mut, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_value, get_field, object_mut, remove, restore};
+use crate::fields::{default_value, get_field, object_mut, remove_field, restore_field};
 use crate::pod_spec::resources;
-use crate::pod_spec::scheduling::EFFECTS;
-use crate::printers::{AGE, Column, NAME, age, or_none, string, wide};
+use crate::pod_spec::scheduling::TAINT_EFFECTS;
+use crate::printers::{AGE, Column, NAME, age, string_column, text_or_none, wide_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, not_supported, validate_cidr};
+use crate::validation::{Errors, add_invalid, not_supported_unsorted, validate_cidr};
 
 pub(crate) struct Node;
 
-const ADDRESSES: &str = "List of addresses reachable to the node. Queried from cloud provider, if available. More info: https://kubernetes.io/docs/reference/node/node-status/#addresses Note: This field is declared as mergeable, but the merge key is not sufficiently unique, which can cause data corruption when it is merged. Callers should instead use a full-replacement patch. See https://pr.k8s.io/79391 for an example. Consumers should assume that addresses can change during the lifetime of a Node. However, there are some exceptions where this may not be possible, such as Pods that inherit a Node's address in its own status or consumers of the downward API (status.hostIP).";
+const ADDRESSES_DESCRIPTION: &str = "List of addresses reachable to the node. Queried from cloud provider, if available. More info: https://kubernetes.io/docs/reference/node/node-status/#addresses Note: This field is declared as mergeable, but the merge key is not sufficiently unique, which can cause data corruption when it is merged. Callers should instead use a full-replacement patch. See https://pr.k8s.io/79391 for an example. Consumers should assume that addresses can change during the lifetime of a Node. However, there are some exceptions where this may not be possible, such as Pods that inherit a Node's address in its own status or consumers of the downward API (status.hostIP).";
 
 static COLUMNS: [Column; 10] = [
     NAME,
-    string("Status", "The status of the node"),
-    string("Roles", "The roles of the node"),
+    string_column("Status", "The status of the node"),
+    string_column("Roles", "The roles of the node"),
     AGE,
-    string("Version", "Kubelet Version reported by the node."),
-    wide("Internal-IP", ADDRESSES),
-    wide("External-IP", ADDRESSES),
-    wide(
+    string_column("Version", "Kubelet Version reported by the node."),
+    wide_column("Internal-IP", ADDRESSES_DESCRIPTION),
+    wide_column("External-IP", ADDRESSES_DESCRIPTION),
+    wide_column(
         "OS-Image",
         "OS Image reported by the node from /etc/os-release (e.g. Debian GNU/Linux 7 (wheezy)).",
     ),
-    wide(
+    wide_column(
         "Kernel-Version",
         "Kernel Version reported by the node from 'uname -r' (e.g. 3.16.0-0.bpo.4-amd64).",
     ),
-    wide(
+    wide_column(
         "Container-Runtime",
         "ContainerRuntime Version reported by the node through runtime remote API (e.g. containerd://1.4.2).",
     ),
@@ -50,7 +50,7 @@ const ROLE_LABEL: &str = "kubernetes.io/role";
 /// Removes `spec.configSource`, because kubelets no longer read their configuration from the API.
 fn remove_config_source(node: &mut Value) {
     if let Some(spec) = object_mut(node, "spec") {
-        remove(spec, "configSource");
+        remove_field(spec, "configSource");
     }
 }
 
@@ -58,7 +58,7 @@ impl Strategy for Node {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["no"],
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -96,7 +96,7 @@ impl Strategy for Node {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
         if get(old, &["spec", "configSource"]).is_none() {
             remove_config_source(new);
         }
@@ -152,7 +152,7 @@ impl Strategy for Node {
         errors
     }
 
-    fn field<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         (field == "spec.unschedulable").then(|| {
             if is_true(object, &["spec", "unschedulable"]) {
                 "true"
@@ -186,12 +186,12 @@ impl Strategy for Node {
         };
         vec![
             name(object).into(),
-            status(object).into(),
-            roles(object),
+            status_cell(object).into(),
+            roles_cell(object),
             age(object, now),
             info("kubeletVersion").into(),
-            address(object, "InternalIP"),
-            address(object, "ExternalIP"),
+            address_cell(object, "InternalIP"),
+            address_cell(object, "ExternalIP"),
             or_unknown(info("osImage")),
             or_unknown(&kernel),
             or_unknown(info("containerRuntimeVersion")),
@@ -232,8 +232,12 @@ fn validate_taints(errors: &mut Errors, taints: &[Value]) {
         add_invalid(errors, &at.child("value"), value, names::label_value(value));
         if effect.is_empty() {
             errors.push(Error::required(&at.child("effect"), ""));
-        } else if !EFFECTS.contains(&effect) {
-            errors.push(not_supported(&at.child("effect"), effect, &EFFECTS));
+        } else if !TAINT_EFFECTS.contains(&effect) {
+            errors.push(not_supported_unsorted(
+                &at.child("effect"),
+                effect,
+                &TAINT_EFFECTS,
+            ));
         }
         if !seen.insert((key, effect)) {
             let mut e = Error::duplicate(&at, "");
@@ -264,7 +268,7 @@ fn validate_resource_lists(errors: &mut Errors, object: &Value) {
     }
 }
 
-fn status(object: &Value) -> String {
+fn status_cell(object: &Value) -> String {
     let ready = list(object, &["status", "conditions"])
         .iter()
         .find(|c| text(c, &["type"]) == "Ready");
@@ -280,7 +284,7 @@ fn status(object: &Value) -> String {
     s
 }
 
-fn roles(object: &Value) -> Value {
+fn roles_cell(object: &Value) -> Value {
     let labels = object
         .pointer("/metadata/labels")
         .and_then(Value::as_object);
@@ -293,20 +297,20 @@ fn roles(object: &Value) -> Value {
         (!role.is_empty()).then_some(role)
     };
     let role_names: BTreeSet<String> = labels.into_iter().flatten().filter_map(role).collect();
-    or_none(&role_names.into_iter().collect::<Vec<_>>().join(","))
+    text_or_none(&role_names.into_iter().collect::<Vec<_>>().join(","))
 }
 
-fn address(object: &Value, kind: &str) -> Value {
+fn address_cell(object: &Value, kind: &str) -> Value {
     let found = list(object, &["status", "addresses"])
         .iter()
         .find(|a| text(a, &["type"]) == kind);
-    or_none(found.map_or("", |a| text(a, &["address"])))
+    text_or_none(found.map_or("", |a| text(a, &["address"])))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn allocatable_defaults_to_the_capacity() {
@@ -324,7 +328,7 @@ mod tests {
         let t = json!({"key": "k", "effect": "NoSchedule"});
         let o = json!({"spec": {"taints": [t, t, {"key": "k", "effect": "x"}], "podCIDRs": ["x"]}});
         assert_eq!(
-            fields(&Node.validate(&cx(), &o)),
+            error_paths(&Node.validate(&cx(), &o)),
             [
                 "metadata.taints[1]",
                 "metadata.taints[2].effect",
@@ -338,7 +342,7 @@ mod tests {
         let old = json!({"spec": {"podCIDRs": ["10.0.0.0/24"], "providerID": "a"}});
         let new = json!({"spec": {"podCIDRs": ["10.0.1.0/24"], "providerID": "b"}});
         assert_eq!(
-            fields(&Node.validate_update(&cx(), &new, &old)),
+            error_paths(&Node.validate_update(&cx(), &new, &old)),
             ["spec.podCIDRs", "spec.providerID"]
         );
         assert!(Node.validate_update(&cx(), &old, &json!({})).is_empty());

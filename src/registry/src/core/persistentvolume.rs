@@ -9,14 +9,14 @@ use kontiki_api::{Quantity, names};
 use serde_json::{Value, json};
 
 use super::persistentvolumeclaim::{class_annotation_warning, short_access_modes};
-use crate::claim_spec::{ACCESS_MODES, validate_volume_mode};
-use crate::fields::{default_text, default_value, get_field, object_mut, restore};
-use crate::node_labels::term_warnings;
+use crate::fields::{default_text, default_value, get_field, object_mut, restore_field};
+use crate::node_labels::deprecated_label_warnings;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::pod_spec::defaults::default_volume_source;
 use crate::pod_spec::volumes::validate_host_path;
 use crate::pod_spec::warnings::volume_type_removal_reason;
-use crate::printers::{AGE, Column, NAME, age, string, wide};
+use crate::printers::{AGE, Column, NAME, age, string_column, wide_column};
+use crate::pvc_spec::{ACCESS_MODES, validate_volume_mode};
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
 use crate::validation::{Errors, add_invalid, validate_path_no_backsteps};
@@ -25,42 +25,42 @@ pub(crate) struct PersistentVolume;
 
 static COLUMNS: [Column; 11] = [
     NAME,
-    string(
+    string_column(
         "Capacity",
         "capacity is the description of the persistent volume's resources and capacity. More info: https://kubernetes.io/docs/concepts/storage/persistent-volumes#capacity",
     ),
-    string(
+    string_column(
         "Access Modes",
         "accessModes contains all ways the volume can be mounted. More info: https://kubernetes.io/docs/concepts/storage/persistent-volumes#access-modes",
     ),
-    string(
+    string_column(
         "Reclaim Policy",
         "persistentVolumeReclaimPolicy defines what happens to a persistent volume when released from its claim. Valid options are Retain (default for manually created PersistentVolumes), Delete (default for dynamically provisioned PersistentVolumes), and Recycle (deprecated). Recycle must be supported by the volume plugin underlying this PersistentVolume. More info: https://kubernetes.io/docs/concepts/storage/persistent-volumes#reclaiming",
     ),
-    string(
+    string_column(
         "Status",
         "phase indicates if a volume is available, bound to a claim, or released by a claim. More info: https://kubernetes.io/docs/concepts/storage/persistent-volumes#phase",
     ),
-    string(
+    string_column(
         "Claim",
         "claimRef is part of a bi-directional binding between PersistentVolume and PersistentVolumeClaim. Expected to be non-nil when bound. claim.VolumeName is the authoritative bind between PV and PVC. More info: https://kubernetes.io/docs/concepts/storage/persistent-volumes#binding",
     ),
-    string("StorageClass", "StorageClass of the pv"),
-    string("VolumeAttributesClass", "VolumeAttributesClass of the pv"),
-    string(
+    string_column("StorageClass", "StorageClass of the pv"),
+    string_column("VolumeAttributesClass", "VolumeAttributesClass of the pv"),
+    string_column(
         "Reason",
         "reason is a brief CamelCase string that describes any failure and is meant for machine parsing and tidy display in the CLI.",
     ),
     AGE,
-    wide(
+    wide_column(
         "VolumeMode",
         "volumeMode defines if a volume is intended to be used with a formatted filesystem or to remain in raw block state. Value of Filesystem is implied when not included in spec.",
     ),
 ];
 
-const POLICIES: [&str; 3] = ["Delete", "Recycle", "Retain"];
+const RECLAIM_POLICIES: [&str; 3] = ["Delete", "Recycle", "Retain"];
 /// The volume sources in upstream's order of validation.
-const SOURCES: [&str; 22] = [
+const VOLUME_SOURCES: [&str; 22] = [
     "hostPath",
     "gcePersistentDisk",
     "awsElasticBlockStore",
@@ -86,7 +86,7 @@ const SOURCES: [&str; 22] = [
 ];
 
 /// The volume sources that cause a warning, because kubelets no longer mount them.
-const REMOVED: [&str; 6] = [
+const REMOVED_SOURCES: [&str; 6] = [
     "cephfs",
     "photonPersistentDisk",
     "scaleIO",
@@ -100,7 +100,7 @@ impl Strategy for PersistentVolume {
         KindOptions {
             short_names: &["pv"],
             returns_deleted_object: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             unsupported: &[Unsupported::Field(
                 &["spec", "fc"],
                 VOLUME_NOT_MOUNTED_WARNING,
@@ -151,11 +151,11 @@ impl Strategy for PersistentVolume {
         validate_capacity(&mut errors, &at.child("capacity"), spec);
         validate_volume_source(&mut errors, &at, spec);
         let policy = text(spec, &["persistentVolumeReclaimPolicy"]);
-        if !POLICIES.contains(&policy) {
+        if !RECLAIM_POLICIES.contains(&policy) {
             errors.push(Error::not_supported(
                 &at.child("persistentVolumeReclaimPolicy"),
                 policy,
-                &POLICIES,
+                &RECLAIM_POLICIES,
             ));
         }
         let class = text(spec, &["storageClassName"]);
@@ -184,7 +184,7 @@ impl Strategy for PersistentVolume {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -218,8 +218,8 @@ impl Strategy for PersistentVolume {
             .iter()
             .fold(Path::new("spec"), |at, key| at.child(key));
         let terms = list(new, &[&["spec"], &terms[..]].concat());
-        out.extend(term_warnings(&at, terms));
-        let removed = REMOVED
+        out.extend(deprecated_label_warnings(&at, terms));
+        let removed = REMOVED_SOURCES
             .iter()
             .filter(|kind| get(new, &["spec", kind]).is_some_and(Value::is_object));
         out.extend(
@@ -291,7 +291,7 @@ fn validate_capacity(errors: &mut Errors, at: &Path, spec: &Value) {
 
 fn validate_volume_source(errors: &mut Errors, at: &Path, spec: &Value) {
     let mut found = 0;
-    for key in SOURCES {
+    for key in VOLUME_SOURCES {
         let Some(source) = get_field(spec, key) else {
             continue;
         };

@@ -7,10 +7,12 @@ use kontiki_api::object::{get, list, map_mut, name, text};
 use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
 use serde_json::{Value, json};
 
-use crate::claim_spec::{data_source, validate_claim_spec};
-use crate::fields::{default_text, default_value, object_mut, remove, restore, semantically_equal};
-use crate::pod_spec::warnings::warn_of_fractional_bytes;
-use crate::printers::{AGE, Column, NAME, age, string, wide};
+use crate::fields::{
+    default_text, default_value, object_mut, remove_field, restore_field, semantically_equal,
+};
+use crate::pod_spec::warnings::add_fractional_byte_warnings;
+use crate::printers::{AGE, Column, NAME, age, string_column, wide_column};
+use crate::pvc_spec::{data_source, validate_claim_spec};
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
@@ -18,26 +20,26 @@ pub(crate) struct PersistentVolumeClaim;
 
 static COLUMNS: [Column; 9] = [
     NAME,
-    string(
+    string_column(
         "Status",
         "phase represents the current phase of PersistentVolumeClaim.",
     ),
-    string(
+    string_column(
         "Volume",
         "volumeName is the binding reference to the PersistentVolume backing this claim.",
     ),
-    string(
+    string_column(
         "Capacity",
         "capacity represents the actual resources of the underlying volume.",
     ),
-    string(
+    string_column(
         "Access Modes",
         "accessModes contains the actual access modes the volume backing the PVC has. More info: https://kubernetes.io/docs/concepts/storage/persistent-volumes#access-modes-1",
     ),
-    string("StorageClass", "StorageClass of the pvc"),
-    string("VolumeAttributesClass", "VolumeAttributesClass of the pvc"),
+    string_column("StorageClass", "StorageClass of the pvc"),
+    string_column("VolumeAttributesClass", "VolumeAttributesClass of the pvc"),
     AGE,
-    wide(
+    wide_column(
         "VolumeMode",
         "volumeMode defines what type of volume is required by the claim. Value of Filesystem is implied when not included in claim spec.",
     ),
@@ -73,7 +75,7 @@ impl Strategy for PersistentVolumeClaim {
         KindOptions {
             short_names: &["pvc"],
             returns_deleted_object: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -98,7 +100,7 @@ impl Strategy for PersistentVolumeClaim {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
         data_source::normalize(new, Some(old));
     }
 
@@ -106,20 +108,20 @@ impl Strategy for PersistentVolumeClaim {
         let mut errors = self.validate(cx, new);
         let at = Path::new("spec");
         let (mut spec, mut old_spec) = (new["spec"].clone(), old["spec"].clone());
-        data_source::complete(&mut old_spec);
+        data_source::fill_missing_source_field(&mut old_spec);
         if text(old, &["status", "phase"]) == "Bound" {
             for v in [&mut spec, &mut old_spec] {
-                remove(v, "volumeAttributesClassName");
+                remove_field(v, "volumeAttributesClassName");
                 if get(v, &["resources", "requests"]).is_some() {
                     map_mut(v, &["resources", "requests"]).remove("storage");
                 }
             }
         }
         if text(&old_spec, &["volumeName"]).is_empty() {
-            remove(&mut spec, "volumeName");
+            remove_field(&mut spec, "volumeName");
         }
         if old_spec.get("storageClassName").is_none() {
-            remove(&mut spec, "storageClassName");
+            remove_field(&mut spec, "storageClassName");
         }
         if !semantically_equal(Some(&spec), Some(&old_spec)) {
             let why = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
@@ -127,9 +129,10 @@ impl Strategy for PersistentVolumeClaim {
         }
         let size = |v: &Value, field_path: &[&str]| text(v, field_path).parse::<Quantity>().ok();
         let requested = ["spec", "resources", "requests", "storage"];
-        let wanted = size(new, &requested);
+        let new_size = size(new, &requested);
         // A claim whose expansion failed can lower its request again, but only to more than its current capacity.
-        if wanted < size(old, &requested) && wanted <= size(old, &["status", "capacity", "storage"])
+        if new_size < size(old, &requested)
+            && new_size <= size(old, &["status", "capacity", "storage"])
         {
             errors.push(Error::forbidden(
                 &at.child("resources").child("requests").child("storage"),
@@ -159,7 +162,7 @@ impl Strategy for PersistentVolumeClaim {
         for side in ["requests", "limits"] {
             let at = Path::new("spec").child("resources").child(side);
             let amounts = get(new, &["spec", "resources", side]);
-            warn_of_fractional_bytes(&mut out, &at, amounts, &["storage"]);
+            add_fractional_byte_warnings(&mut out, &at, amounts, &["storage"]);
         }
         out
     }
@@ -222,7 +225,7 @@ pub(crate) fn short_access_modes(modes: &[Value]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     fn claim() -> Value {
         defaulted(
@@ -236,7 +239,7 @@ mod tests {
         let o = json!({"spec": {"accessModes": ["x"], "volumeMode": "y", "storageClassName": "A B",
             "resources": {"requests": {"storage": "0"}}}});
         assert_eq!(
-            fields(&PersistentVolumeClaim.validate(&cx(), &o)),
+            error_paths(&PersistentVolumeClaim.validate(&cx(), &o)),
             [
                 "spec.accessModes",
                 "spec.resources[storage]",
@@ -252,7 +255,7 @@ mod tests {
         let (old, mut new) = (claim(), claim());
         new["spec"]["resources"]["requests"]["storage"] = "2Gi".into();
         assert_eq!(
-            fields(&PersistentVolumeClaim.validate_update(&cx(), &new, &old)),
+            error_paths(&PersistentVolumeClaim.validate_update(&cx(), &new, &old)),
             ["spec"]
         );
         let mut bound = old;
@@ -264,20 +267,20 @@ mod tests {
         );
         // The expansion to 2Gi failed.
         bound["status"]["capacity"] = json!({"storage": "1Gi"});
-        let mut less = new.clone();
+        let mut smaller = new.clone();
         for (size, refused) in [
             ("1500Mi", vec![]),
             ("1Gi", vec!["spec.resources.requests.storage"]),
         ] {
-            less["spec"]["resources"]["requests"]["storage"] = size.into();
+            smaller["spec"]["resources"]["requests"]["storage"] = size.into();
             let mut expanding = bound.clone();
             expanding["spec"] = new["spec"].clone();
-            let errors = PersistentVolumeClaim.validate_update(&cx(), &less, &expanding);
-            assert_eq!(fields(&errors), refused, "{size}");
+            let errors = PersistentVolumeClaim.validate_update(&cx(), &smaller, &expanding);
+            assert_eq!(error_paths(&errors), refused, "{size}");
         }
-        less["spec"]["resources"]["limits"] = json!({"storage": "5Gi"});
-        let errors = PersistentVolumeClaim.validate_update(&cx(), &less, &bound);
-        assert_eq!(fields(&errors), ["spec"], "limits cannot change");
+        smaller["spec"]["resources"]["limits"] = json!({"storage": "5Gi"});
+        let errors = PersistentVolumeClaim.validate_update(&cx(), &smaller, &bound);
+        assert_eq!(error_paths(&errors), ["spec"], "limits cannot change");
         let mut named = new.clone();
         named["spec"]["resources"]["requests"]["storage"] = "1Gi".into();
         named["spec"]["volumeName"] = "v".into();

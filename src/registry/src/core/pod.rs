@@ -12,7 +12,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, int, is_true, list, map_mut, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_value, object_mut, remove, restore};
+use crate::fields::{default_value, object_mut, remove_field, restore_field};
 use crate::pod_spec::volumes::ephemeral::validate_claim_names;
 use crate::pod_spec::{
     default_pod_spec, defaults, pod_warnings, validate_annotations, validate_pod_spec,
@@ -25,7 +25,7 @@ use crate::validation::Errors;
 pub(crate) struct Pod;
 
 /// The default of `terminationGracePeriodSeconds`.
-const GRACE_SECONDS: i64 = 30;
+const GRACE_SECONDS_DEFAULT: i64 = 30;
 
 impl Strategy for Pod {
     fn options(&self) -> KindOptions {
@@ -34,7 +34,7 @@ impl Strategy for Pod {
             categories: &["all"],
             has_generation: true,
             returns_deleted_object: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             unsupported: &[Unsupported::Field(
                 &["spec", "volumes", "*", "fc"],
                 VOLUME_NOT_MOUNTED_WARNING,
@@ -59,7 +59,7 @@ impl Strategy for Pod {
         default_value(object, "spec", json!({"containers": null}));
         if let Some(spec) = object_mut(object, "spec") {
             default_pod_spec(spec);
-            defaults::default_pod(spec);
+            defaults::default_pod_only_fields(spec);
         }
         if let Some(status) = object_mut(object, "status") {
             sync_pod_ips(status);
@@ -100,7 +100,7 @@ impl Strategy for Pod {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
         clamp_grace_period(new);
     }
 
@@ -132,7 +132,7 @@ impl Strategy for Pod {
     fn deletion_grace_seconds(&self, object: &Value, requested: Option<i64>) -> Option<i64> {
         let seconds = requested
             .or_else(|| int(object, &["spec", "terminationGracePeriodSeconds"]))
-            .unwrap_or(GRACE_SECONDS);
+            .unwrap_or(GRACE_SECONDS_DEFAULT);
         // No kubelet has to stop an unscheduled or finished pod.
         let is_unscheduled = text(object, &["spec", "nodeName"]).is_empty();
         if is_unscheduled || matches!(text(object, &["status", "phase"]), "Succeeded" | "Failed") {
@@ -141,11 +141,11 @@ impl Strategy for Pod {
         Some(if seconds < 0 { 1 } else { seconds })
     }
 
-    fn references(&self, object: &Value) -> Vec<String> {
+    fn referenced_objects(&self, object: &Value) -> Vec<String> {
         kontiki_api::pod_references::referenced_objects(object)
     }
 
-    fn field<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         Some(match field {
             "spec.nodeName" => text(object, &["spec", "nodeName"]).into(),
             "spec.restartPolicy" => text(object, &["spec", "restartPolicy"]).into(),
@@ -230,7 +230,7 @@ fn clamp_grace_period(object: &mut Value) {
 
 /// The QoS class, which follows from requests and limits.
 fn qos_class(pod: &Value) -> &'static str {
-    let (mut has_resources, mut all_limited) = (false, true);
+    let (mut has_resources, mut requests_equal_limits) = (false, true);
     let mut count = |resources: &Value| {
         let quantity_of = |part: &str, name: &str| {
             let q = get(resources, &[part, name])
@@ -241,7 +241,7 @@ fn qos_class(pod: &Value) -> &'static str {
         for name in ["cpu", "memory"] {
             let (request, limit) = (quantity_of("requests", name), quantity_of("limits", name));
             has_resources |= request.is_some() || limit.is_some();
-            all_limited &= limit.is_some() && request == limit;
+            requests_equal_limits &= limit.is_some() && request == limit;
         }
     };
     if let Some(pod_resources) = get(pod, &["spec", "resources"]) {
@@ -249,13 +249,13 @@ fn qos_class(pod: &Value) -> &'static str {
         count(pod_resources);
     } else {
         // Containers and init containers; ephemeral containers have no resources.
-        for key in &defaults::CONTAINER_LISTS[..2] {
+        for key in &defaults::CONTAINER_LIST_FIELDS[..2] {
             for c in list(pod, &["spec", key]) {
                 count(c.get("resources").unwrap_or(&Value::Null));
             }
         }
     }
-    match (has_resources, all_limited) {
+    match (has_resources, requests_equal_limits) {
         (false, _) => "BestEffort",
         (true, true) => "Guaranteed",
         (true, false) => "Burstable",
@@ -265,7 +265,7 @@ fn qos_class(pod: &Value) -> &'static str {
 /// Removes mutable fields from a spec before it is compared.
 fn remove_fields(spec: &mut Value, keys: &[&str]) {
     for key in keys {
-        remove(spec, key);
+        remove_field(spec, key);
     }
 }
 

@@ -6,9 +6,9 @@ use kontiki_api::object::{get, name};
 use serde_json::Value;
 
 use crate::pod_spec::{
-    PodTemplateRules, default_template, template_warnings, validate_pod_template,
+    PodTemplateRules, default_pod_template, template_warnings, validate_pod_template,
 };
-use crate::printers::{Column, NAME, containers, format_labels, string};
+use crate::printers::{Column, NAME, container_and_image_cells, format_labels, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
@@ -16,12 +16,12 @@ pub(crate) struct PodTemplate;
 
 static COLUMNS: [Column; 4] = [
     NAME,
-    string("Containers", "Names of each container in the template."),
-    string(
+    string_column("Containers", "Names of each container in the template."),
+    string_column(
         "Images",
         "Images referenced by each container in the template.",
     ),
-    string("Pod Labels", "The labels for the pod template."),
+    string_column("Pod Labels", "The labels for the pod template."),
 ];
 
 impl Strategy for PodTemplate {
@@ -34,7 +34,7 @@ impl Strategy for PodTemplate {
     }
 
     fn default(&self, object: &mut Value) {
-        default_template(object);
+        default_pod_template(object);
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -60,7 +60,7 @@ impl Strategy for PodTemplate {
     }
 
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
-        let [names, images] = containers(get(object, &["template"]));
+        let [names, images] = container_and_image_cells(get(object, &["template"]));
         vec![
             name(object).into(),
             names,
@@ -75,13 +75,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn templates_need_containers() {
         let o = defaulted(&PodTemplate, json!({}));
         assert_eq!(
-            fields(&PodTemplate.validate(&cx(), &o)),
+            error_paths(&PodTemplate.validate(&cx(), &o)),
             ["template.spec.containers"]
         );
     }

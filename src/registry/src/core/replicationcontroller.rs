@@ -8,9 +8,12 @@ use kontiki_api::labels::Selector;
 use kontiki_api::object::{get, int, map_mut, name};
 use serde_json::{Map, Value, json};
 
-use crate::fields::{default_value, object_mut, restore, semantically_equal};
-use crate::pod_spec::{default_template, workload_warnings};
-use crate::printers::{AGE, Column, NAME, age, containers, format_labels, integer, number, wide};
+use crate::fields::{default_value, object_mut, restore_field, semantically_equal};
+use crate::pod_spec::{default_pod_template, template_and_name_warnings};
+use crate::printers::{
+    AGE, Column, NAME, age, container_and_image_cells, format_labels, integer_cell, integer_column,
+    wide_column,
+};
 use crate::strategy::{
     CLIENT_WRITABLE_METADATA, Context, GarbageCollectionPolicy, KindOptions, Strategy,
 };
@@ -23,25 +26,25 @@ pub(crate) struct ReplicationController;
 
 static COLUMNS: [Column; 8] = [
     NAME,
-    integer(
+    integer_column(
         "Desired",
         "Replicas is the number of desired replicas. This is a pointer to distinguish between explicit zero and unspecified. Defaults to 1. More info: https://kubernetes.io/docs/concepts/workloads/controllers/replicationcontroller#what-is-a-replicationcontroller",
     ),
-    integer(
+    integer_column(
         "Current",
         "Replicas is the most recently observed number of replicas. More info: https://kubernetes.io/docs/concepts/workloads/controllers/replicationcontroller#what-is-a-replicationcontroller",
     ),
-    integer(
+    integer_column(
         "Ready",
         "The number of ready replicas for this replication controller.",
     ),
     AGE,
-    wide("Containers", "Names of each container in the template."),
-    wide(
+    wide_column("Containers", "Names of each container in the template."),
+    wide_column(
         "Images",
         "Images referenced by each container in the template.",
     ),
-    wide(
+    wide_column(
         "Selector",
         "Selector is a label query over pods that should match the Replicas count. If Selector is empty, it is defaulted to the labels present on the Pod template. Label keys and values that must match in order to be controlled by this replication controller, if empty defaulted to labels on Pod template. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/labels/#label-selectors",
     ),
@@ -73,7 +76,7 @@ impl Strategy for ReplicationController {
             return;
         };
         default_value(spec, "replicas", 1);
-        default_template(spec);
+        default_pod_template(spec);
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
@@ -105,7 +108,7 @@ impl Strategy for ReplicationController {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
@@ -116,7 +119,7 @@ impl Strategy for ReplicationController {
         validate_replica_status(new)
     }
 
-    fn field<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         let replicas = || {
             int(object, &["status", "replicas"])
                 .unwrap_or_default()
@@ -130,7 +133,7 @@ impl Strategy for ReplicationController {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        workload_warnings(&["spec", "template"], new, old)
+        template_and_name_warnings(&["spec", "template"], new, old)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -138,12 +141,12 @@ impl Strategy for ReplicationController {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] = containers(get(object, &["spec", "template"]));
+        let [names, images] = container_and_image_cells(get(object, &["spec", "template"]));
         vec![
             name(object).into(),
-            number(object, &["spec", "replicas"]),
-            number(object, &["status", "replicas"]),
-            number(object, &["status", "readyReplicas"]),
+            integer_cell(object, &["spec", "replicas"]),
+            integer_cell(object, &["status", "replicas"]),
+            integer_cell(object, &["status", "readyReplicas"]),
             age(object, now),
             names,
             images,
@@ -165,7 +168,7 @@ fn to_selector(selector: Option<&Map<String, Value>>) -> Selector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn the_selector_defaults_to_the_template_labels() {
@@ -182,7 +185,7 @@ mod tests {
         o["spec"]["selector"] = json!({"app": "y"});
         o["spec"]["replicas"] = (-1).into();
         assert_eq!(
-            fields(&ReplicationController.validate(&cx(), &o)),
+            error_paths(&ReplicationController.validate(&cx(), &o)),
             ["spec.replicas", "spec.template.metadata.labels"]
         );
     }

@@ -5,9 +5,9 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, map_mut};
 use serde_json::{Value, json};
 
-use crate::fields::restore;
+use crate::fields::restore_field;
 use crate::pod_spec::resources::{is_standard_resource, validate_quantity, validate_resource_name};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable};
 
@@ -17,11 +17,11 @@ pub(crate) struct ResourceQuota;
 
 static COLUMNS: [Column; 4] = [
     NAME,
-    string(
+    string_column(
         "Request",
         "Request represents a minimum amount of cpu/memory that a container may consume.",
     ),
-    string(
+    string_column(
         "Limit",
         "Limits control the maximum amount of cpu/memory that a container may use independent of contention on the node.",
     ),
@@ -29,7 +29,7 @@ static COLUMNS: [Column; 4] = [
 ];
 
 /// Resources whose number a quota limits without the prefix `count/`. Names with the prefix are validated like extended resources.
-const COUNTED: [&str; 9] = [
+const OBJECT_COUNT_RESOURCES: [&str; 9] = [
     "pods",
     "services",
     "replicationcontrollers",
@@ -68,7 +68,7 @@ impl Strategy for ResourceQuota {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -139,7 +139,7 @@ fn validate_resource_list(errors: &mut Errors, at: &Path, amounts: Option<&Value
             ));
         }
         let q = validate_quantity(errors, &path, key, value);
-        if COUNTED.contains(&key.as_str()) && q.is_some_and(|q| !q.is_integer()) {
+        if OBJECT_COUNT_RESOURCES.contains(&key.as_str()) && q.is_some_and(|q| !q.is_integer()) {
             errors.push(Error::invalid(&path, value.clone(), "must be an integer"));
         }
     }
@@ -148,12 +148,12 @@ fn validate_resource_list(errors: &mut Errors, at: &Path, amounts: Option<&Value
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn invalid_fields_are_reported() {
         let error_fields =
-            |spec: Value| fields(&ResourceQuota.validate(&cx(), &json!({"spec": spec})));
+            |spec: Value| error_paths(&ResourceQuota.validate(&cx(), &json!({"spec": spec})));
         assert_eq!(
             error_fields(json!({"hard": {"pods": "1500m"}})),
             ["spec.hard[pods]"]

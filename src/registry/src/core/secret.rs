@@ -10,9 +10,9 @@ use kontiki_api::object::{is_true, map_mut, text};
 use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
 use serde_json::{Map, Value};
 
-use super::configmap::{DATA_BYTES_MAX, decoded_bytes};
+use super::configmap::{DATA_BYTES_MAX, base64_decoded_len};
 use crate::fields::{default_text, semantically_equal};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, config_key_errors, validate_immutable};
 
@@ -20,11 +20,11 @@ pub(crate) struct Secret;
 
 static COLUMNS: [Column; 4] = [
     NAME,
-    string(
+    string_column(
         "Type",
         "Used to facilitate programmatic handling of secret data. More info: https://kubernetes.io/docs/concepts/configuration/secret/#secret-types",
     ),
-    string(
+    string_column(
         "Data",
         "Data contains the secret data. Each key must consist of alphanumeric characters, '-', '_' or '.'. The serialized form of the secret data is a base64 encoded string, representing the arbitrary (possibly non-string) data value here. Described in https://tools.ietf.org/html/rfc4648#section-4",
     ),
@@ -34,7 +34,7 @@ static COLUMNS: [Column; 4] = [
 impl Strategy for Secret {
     fn options(&self) -> KindOptions {
         KindOptions {
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -62,7 +62,7 @@ impl Strategy for Secret {
         let mut bytes = 0;
         for (key, value) in data.into_iter().flatten() {
             add_invalid(&mut errors, &at.key(key), key, config_key_errors(key));
-            bytes += decoded_bytes(value);
+            bytes += base64_decoded_len(value);
         }
         if bytes > DATA_BYTES_MAX {
             errors.push(Error::too_long(&at, DATA_BYTES_MAX));
@@ -91,7 +91,7 @@ impl Strategy for Secret {
         errors
     }
 
-    fn field<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         (field == "type").then(|| text(object, &["type"]).into())
     }
 
@@ -178,7 +178,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn string_data_is_merged_into_data() {
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn types_require_their_keys() {
         let error_fields = |t: &str, data: Value| {
-            fields(&Secret.validate(
+            error_paths(&Secret.validate(
                 &cx(),
                 &json!({"type": format!("kubernetes.io/{t}"), "data": data}),
             ))
@@ -228,7 +228,7 @@ mod tests {
     fn the_type_is_immutable() {
         let old = json!({"type": "Opaque"});
         assert_eq!(
-            fields(&Secret.validate_update(&cx(), &json!({"type": "x"}), &old)),
+            error_paths(&Secret.validate_update(&cx(), &json!({"type": "x"}), &old)),
             ["type"]
         );
     }

@@ -15,42 +15,44 @@ use kontiki_api::object::{get, int, list, map_mut, name, text};
 use serde_json::{Value, json};
 
 use crate::fields::{
-    default_int, default_text, default_value, items_mut, object_mut, remove, restore,
+    default_int, default_text, default_value, items_mut, object_mut, remove_field, restore_field,
 };
 use crate::validation::Errors;
 pub(crate) use allocation::reserves_address;
 pub(crate) use validation::validate_load_balancer_ingress;
 
-use crate::printers::{AGE, Column, NAME, age, format_labels, or_none, string, wide};
+use crate::printers::{
+    AGE, Column, NAME, age, format_labels, string_column, text_or_none, wide_column,
+};
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 
 pub(crate) struct Service;
 
 /// The default timeout of session affinity.
-const AFFINITY_SECONDS: i64 = 10_800;
+const AFFINITY_SECONDS_DEFAULT: i64 = 10_800;
 /// The `clusterIP` of headless Services.
-const HEADLESS: &str = "None";
+const HEADLESS_CLUSTER_IP: &str = "None";
 
 static COLUMNS: [Column; 7] = [
     NAME,
-    string(
+    string_column(
         "Type",
         "type determines how the Service is exposed. Defaults to ClusterIP. Valid options are ExternalName, ClusterIP, NodePort, and LoadBalancer. \"ClusterIP\" allocates a cluster-internal IP address for load-balancing to endpoints. Endpoints are determined by the selector or if that is not specified, by manual construction of an Endpoints object or EndpointSlice objects. If clusterIP is \"None\", no virtual IP is allocated and the endpoints are published as a set of endpoints rather than a virtual IP. \"NodePort\" builds on ClusterIP and allocates a port on every node which routes to the same endpoints as the clusterIP. \"LoadBalancer\" builds on NodePort and creates an external load-balancer (if supported in the current cloud) which routes to the same endpoints as the clusterIP. \"ExternalName\" aliases this service to the specified externalName. Several other fields do not apply to ExternalName services. More info: https://kubernetes.io/docs/concepts/services-networking/service/#publishing-services-service-types",
     ),
-    string(
+    string_column(
         "Cluster-IP",
         "clusterIP is the IP address of the service and is usually assigned randomly. If an address is specified manually, is in-range (as per system configuration), and is not in use, it will be allocated to the service; otherwise creation of the service will fail. This field may not be changed through updates unless the type field is also being changed to ExternalName (which requires this field to be blank) or the type field is being changed from ExternalName (in which case this field may optionally be specified, as describe above).  Valid values are \"None\", empty string (\"\"), or a valid IP address. Setting this to \"None\" makes a \"headless service\" (no virtual IP), which is useful when direct endpoint connections are preferred and proxying is not required.  Only applies to types ClusterIP, NodePort, and LoadBalancer. If this field is specified when creating a Service of type ExternalName, creation will fail. This field will be wiped when updating a Service to type ExternalName. More info: https://kubernetes.io/docs/concepts/services-networking/service/#virtual-ips-and-service-proxies",
     ),
-    string(
+    string_column(
         "External-IP",
         "externalIPs is a list of IP addresses for which nodes in the cluster will also accept traffic for this service.  These IPs are not managed by Kubernetes.  The user is responsible for ensuring that traffic arrives at a node with this IP.  A common example is external load-balancers that are not part of the Kubernetes system.",
     ),
-    string(
+    string_column(
         "Port(s)",
         "The list of ports that are exposed by this service. More info: https://kubernetes.io/docs/concepts/services-networking/service/#virtual-ips-and-service-proxies",
     ),
     AGE,
-    wide(
+    wide_column(
         "Selector",
         "Route service traffic to pods with label keys and values matching this selector. If empty or not present, the service is assumed to have an external process managing its endpoints, which Kubernetes will not modify. Only applies to types ClusterIP, NodePort, and LoadBalancer. Ignored if type is ExternalName. More info: https://kubernetes.io/docs/concepts/services-networking/service/",
     ),
@@ -92,12 +94,12 @@ impl Strategy for Service {
         };
         default_text(spec, "sessionAffinity", "None");
         match text(spec, &["sessionAffinity"]) {
-            "None" => remove(spec, "sessionAffinityConfig"),
+            "None" => remove_field(spec, "sessionAffinityConfig"),
             "ClientIP" => {
                 let config = map_mut(spec, &["sessionAffinityConfig", "clientIP"]);
                 config
                     .entry("timeoutSeconds")
-                    .or_insert_with(|| AFFINITY_SECONDS.into());
+                    .or_insert_with(|| AFFINITY_SECONDS_DEFAULT.into());
             }
             _ => {}
         }
@@ -107,7 +109,7 @@ impl Strategy for Service {
             let number = int(port, &["port"]).unwrap_or_default();
             default_text(port, "targetPort", "");
             if port["targetPort"] == "" || port["targetPort"] == 0 {
-                remove(port, "targetPort");
+                remove_field(port, "targetPort");
                 default_int(port, "targetPort", number);
             }
         }
@@ -152,7 +154,7 @@ impl Strategy for Service {
     }
 
     fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
         allocation::restore_allocations(new, old);
         if validation::validate(new).is_empty() && validation::validate_update(new, old).is_empty()
         {
@@ -202,7 +204,7 @@ impl Strategy for Service {
         Vec::new()
     }
 
-    fn field<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         match field {
             "spec.clusterIP" => Some(text(object, &["spec", "clusterIP"]).into()),
             "spec.type" => Some(text(object, &["spec", "type"]).into()),
@@ -227,7 +229,7 @@ impl Strategy for Service {
         vec![
             name(object).into(),
             kind.into(),
-            or_none(ip),
+            text_or_none(ip),
             external_ips(object, kind),
             port_list(object),
             age(object, now),
@@ -260,7 +262,7 @@ fn is_load_balancer(spec: &Value) -> bool {
 fn is_headless(spec: &Value) -> bool {
     list(spec, &["clusterIPs"])
         .first()
-        .is_some_and(|ip| ip == HEADLESS)
+        .is_some_and(|ip| ip == HEADLESS_CLUSTER_IP)
 }
 
 fn external_ips(object: &Value, kind: &str) -> Value {
@@ -301,7 +303,7 @@ fn port_list(object: &Value) -> Value {
             node => format!("{port}:{node}/{protocol}"),
         }
     };
-    or_none(
+    text_or_none(
         &list(object, &["spec", "ports"])
             .iter()
             .map(format_port)
@@ -315,7 +317,7 @@ mod tests {
     use kontiki_api::FakeObjectReader;
 
     use super::*;
-    use crate::testing::{cx, defaulted, fields, with};
+    use crate::testing::{cx, cx_with_objects, defaulted, error_paths};
 
     fn service(spec: Value) -> Value {
         let mut o = json!({"metadata": {"name": "s", "namespace": "ns"}, "spec": {"ports": [{"port": 80}]}});
@@ -369,7 +371,7 @@ mod tests {
         })]);
         let create_errors = |spec: Value| {
             let mut o = service(spec);
-            let cx = with(&taken);
+            let cx = cx_with_objects(&taken);
             Service.prepare_for_create(&cx, &mut o);
             let errors = Service.begin_create(&cx, &mut o);
             let refusal = kontiki_api::ApiError::invalid("", "Service", "s", &errors);
@@ -409,15 +411,15 @@ mod tests {
         moved["spec"]["clusterIPs"] = json!(["10.96.200.200"]);
         Service.prepare_for_update(&cx(), &mut moved, &old);
         assert_eq!(
-            fields(&Service.validate_update(&cx(), &moved, &old)),
+            error_paths(&Service.validate_update(&cx(), &moved, &old)),
             ["spec.clusterIPs[0]"]
         );
-        let mut opened = created(json!({}));
-        let before_update = opened.clone();
-        opened["spec"]["type"] = "NodePort".into();
-        Service.default(&mut opened);
-        Service.prepare_for_update(&cx(), &mut opened, &before_update);
-        assert!(opened["spec"]["ports"][0]["nodePort"].is_i64());
+        let mut to_node_port = created(json!({}));
+        let before_update = to_node_port.clone();
+        to_node_port["spec"]["type"] = "NodePort".into();
+        Service.default(&mut to_node_port);
+        Service.prepare_for_update(&cx(), &mut to_node_port, &before_update);
+        assert!(to_node_port["spec"]["ports"][0]["nodePort"].is_i64());
     }
 
     #[test]
@@ -436,8 +438,12 @@ mod tests {
             assert_eq!(errors, Vec::new(), "{from} to {to}");
             let has = |at: &str| new.pointer(at).is_some();
             assert_eq!(has("/spec/clusterIP"), to != "ExternalName");
-            let is_open = matches!(to, "NodePort" | "LoadBalancer");
-            assert_eq!(has("/spec/ports/0/nodePort"), is_open, "{from} to {to}");
+            let has_node_ports = matches!(to, "NodePort" | "LoadBalancer");
+            assert_eq!(
+                has("/spec/ports/0/nodePort"),
+                has_node_ports,
+                "{from} to {to}"
+            );
             assert_eq!(
                 has("/status/loadBalancer/ingress"),
                 from == to && from == "LoadBalancer"

@@ -9,16 +9,17 @@ use kontiki_api::object::{get, int, is_true, list, name, text};
 use kontiki_flowcontrol::defaults::FLOW_SCHEMAS;
 use serde_json::{Value, json};
 
-use crate::fields::{get_field, object_mut, restore};
-use crate::printers::{AGE, Column, NAME, age, field_description, or_none, string};
+use crate::fields::{get_field, object_mut, restore_field};
+use crate::printers::{AGE, Column, NAME, age, field_description, string_column, text_or_none};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, not_supported};
+use crate::validation::{Errors, add_invalid, not_supported_unsorted};
 
 pub(crate) struct FlowSchema;
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 static COLUMNS: LazyLock<[Column; 6]> = LazyLock::new(|| {
-    let column = |title, kind, field| string(title, field_description(GROUP, kind, &[field]));
+    let column =
+        |title, kind, field| string_column(title, field_description(GROUP, kind, &[field]));
     [
         NAME,
         column(
@@ -33,7 +34,7 @@ static COLUMNS: LazyLock<[Column; 6]> = LazyLock::new(|| {
             "distinguisherMethod",
         ),
         AGE,
-        string(
+        string_column(
             "MissingPL",
             "references a broken or non-existent PriorityLevelConfiguration",
         ),
@@ -104,7 +105,11 @@ impl Strategy for FlowSchema {
                 let path = at.child("distinguisherMethod").child("type");
                 // Upstream prints the value as its Go struct.
                 let go_json = json!({"Type": method});
-                errors.push(not_supported(&path, go_json, &["ByNamespace", "ByUser"]));
+                errors.push(not_supported_unsorted(
+                    &path,
+                    go_json,
+                    &["ByNamespace", "ByUser"],
+                ));
             }
         }
         let level = text(object, &["spec", "priorityLevelConfiguration", "name"]);
@@ -126,7 +131,7 @@ impl Strategy for FlowSchema {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -141,7 +146,7 @@ impl Strategy for FlowSchema {
             name(object).into(),
             text(object, &["spec", "priorityLevelConfiguration", "name"]).into(),
             int(object, &["spec", "matchingPrecedence"]).into(),
-            or_none(text(object, &["spec", "distinguisherMethod", "type"])),
+            text_or_none(text(object, &["spec", "distinguisherMethod", "type"])),
             age(object, now),
             dangling.map_or("?", |c| text(c, &["status"])).into(),
         ]
@@ -181,10 +186,10 @@ fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value) {
 }
 
 /// Whether a list has the wildcard. If it has other items, too, that is an error.
-fn has_wildcard(errors: &mut Errors, at: &Path, items: &[Value], others: &str) -> bool {
+fn check_wildcard(errors: &mut Errors, at: &Path, items: &[Value], plural_noun: &str) -> bool {
     let has_wildcard = items.iter().any(|v| v == "*");
     if has_wildcard && items.len() > 1 {
-        let why = format!("if '*' is present, must not specify other {others}");
+        let why = format!("if '*' is present, must not specify other {plural_noun}");
         errors.push(Error::invalid(at, items, why));
     }
     has_wildcard
@@ -195,10 +200,10 @@ fn validate_verbs(errors: &mut Errors, at: &Path, rule: &Value) {
     if verbs.is_empty() {
         let why = "verbs must contain at least one value";
         errors.push(Error::required(&at, why));
-    } else if !has_wildcard(errors, &at, verbs, "verbs")
+    } else if !check_wildcard(errors, &at, verbs, "verbs")
         && !verbs.iter().all(|v| VERBS.iter().any(|known| v == known))
     {
-        errors.push(not_supported(&at, verbs, &VERBS));
+        errors.push(not_supported_unsorted(&at, verbs, &VERBS));
     }
 }
 
@@ -213,7 +218,7 @@ fn validate_names(
         let why = format!("resource rules must supply at least one {singular}");
         errors.push(Error::required(&at, why));
     }
-    has_wildcard(errors, &at, names, plural);
+    check_wildcard(errors, &at, names, plural);
 }
 
 fn validate_namespaces(errors: &mut Errors, at: &Path, rule: &Value) {
@@ -222,7 +227,7 @@ fn validate_namespaces(errors: &mut Errors, at: &Path, rule: &Value) {
         let why = "resource rules that are not cluster scoped must supply at least one namespace";
         errors.push(Error::required(&at, why));
     }
-    if has_wildcard(errors, &at, namespaces, "namespaces") {
+    if check_wildcard(errors, &at, namespaces, "namespaces") {
         return;
     }
     for (i, namespace) in namespaces.iter().filter_map(Value::as_str).enumerate() {
@@ -239,7 +244,7 @@ fn validate_paths(errors: &mut Errors, at: &Path, rule: &Value) {
         let why = "nonResourceURLs must contain at least one value";
         errors.push(Error::required(at, why));
     }
-    if has_wildcard(errors, at, paths, "non-resource URLs") {
+    if check_wildcard(errors, at, paths, "non-resource URLs") {
         return;
     }
     for (i, path) in paths.iter().filter_map(Value::as_str).enumerate() {
@@ -270,7 +275,7 @@ fn validate_subject(errors: &mut Errors, at: &Path, entry: &Value) {
     let kind = text(entry, &["kind"]);
     let Some((_, key)) = SUBJECTS.iter().find(|(k, _)| *k == kind) else {
         let known = ["Group", "ServiceAccount", "User"];
-        errors.push(not_supported(&at.child("kind"), kind, &known));
+        errors.push(not_supported_unsorted(&at.child("kind"), kind, &known));
         return;
     };
     let path = at.child(key);
@@ -285,7 +290,7 @@ fn validate_subject(errors: &mut Errors, at: &Path, entry: &Value) {
                 errors.push(Error::required(&path.child("name"), ""));
             }
             if kind == "ServiceAccount" {
-                validate_account(errors, &path, name, text(subject, &["namespace"]));
+                validate_service_account(errors, &path, name, text(subject, &["namespace"]));
             }
         }
     }
@@ -297,7 +302,7 @@ fn validate_subject(errors: &mut Errors, at: &Path, entry: &Value) {
     }
 }
 
-fn validate_account(errors: &mut Errors, at: &Path, name: &str, namespace: &str) {
+fn validate_service_account(errors: &mut Errors, at: &Path, name: &str, namespace: &str) {
     if !matches!(name, "" | "*") {
         add_invalid(
             errors,
@@ -318,7 +323,7 @@ fn validate_account(errors: &mut Errors, at: &Path, name: &str, namespace: &str)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn flow_schemas_need_a_priority_level_and_subjects() {
@@ -331,7 +336,7 @@ mod tests {
         );
         assert_eq!(o["spec"]["matchingPrecedence"], 1000);
         assert_eq!(
-            fields(&FlowSchema.validate(&cx(), &o)),
+            error_paths(&FlowSchema.validate(&cx(), &o)),
             [
                 "spec.distinguisherMethod.type",
                 "spec.priorityLevelConfiguration.name",
@@ -358,7 +363,7 @@ mod tests {
         }});
         let at = |field: &str| format!("spec.rules[0].{field}");
         assert_eq!(
-            fields(&FlowSchema.validate(&cx(), &o)),
+            error_paths(&FlowSchema.validate(&cx(), &o)),
             [
                 at("subjects[0].serviceAccount.name"),
                 at("subjects[0].serviceAccount.namespace"),
@@ -376,10 +381,10 @@ mod tests {
 
     #[test]
     fn mandatory_schemas_are_fixed() {
-        let mut o = kontiki_flowcontrol::defaults::mandatory(FLOW_SCHEMAS, "catch-all")
+        let mut o = kontiki_flowcontrol::defaults::mandatory_object(FLOW_SCHEMAS, "catch-all")
             .expect("it is mandatory");
         assert_eq!(FlowSchema.validate(&cx(), &o), []);
         o["spec"]["matchingPrecedence"] = 9000.into();
-        assert_eq!(fields(&FlowSchema.validate(&cx(), &o)), ["spec"]);
+        assert_eq!(error_paths(&FlowSchema.validate(&cx(), &o)), ["spec"]);
     }
 }

@@ -8,18 +8,19 @@ use kontiki_api::object::{get, int, name, text};
 use kontiki_flowcontrol::defaults::PRIORITY_LEVELS;
 use serde_json::{Value, json};
 
-use crate::fields::{default_int, default_value, get_field, object_mut, restore};
+use crate::fields::{default_int, default_value, get_field, object_mut, restore_field};
 use crate::printers::{
-    AGE, Column, NAME, field_description, or_none, row_with_name_and_age, string,
+    AGE, Column, NAME, field_description, row_with_name_and_age, string_column, text_or_none,
 };
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, not_supported};
+use crate::validation::{Errors, not_supported_unsorted};
 
 pub(crate) struct PriorityLevelConfiguration;
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 static COLUMNS: LazyLock<[Column; 7]> = LazyLock::new(|| {
-    let column = |title, kind, field| string(title, field_description(GROUP, kind, &[field]));
+    let column =
+        |title, kind, field| string_column(title, field_description(GROUP, kind, &[field]));
     [
         NAME,
         column("Type", "PriorityLevelConfigurationSpec", "type"),
@@ -44,15 +45,16 @@ const EXEMPT: &str = "exempt";
 const SHARES_DEFAULT: i64 = 30;
 const QUEUES_DEFAULT: i64 = 64;
 const QUEUES_MAX: i64 = 10_000_000;
-const HAND_DEFAULT: i64 = 8;
+const HAND_SIZE_DEFAULT: i64 = 8;
 const QUEUE_LENGTH_DEFAULT: i64 = 50;
-const SHARES: &str = "nominalConcurrencyShares";
+const SHARES_FIELD: &str = "nominalConcurrencyShares";
 const NOT_NEGATIVE: &str = "must be a non-negative integer";
 /// The bits of a flow's hash that select its queues.
 const HASH_BITS: u32 = 60;
 /// An annotation that only older versions of the API have.
-const ZERO_SHARES: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
-const POSITIVE: &str = "must be positive";
+const PRESERVE_ZERO_SHARES_ANNOTATION: &str =
+    "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
+const POSITIVE_MESSAGE: &str = "must be positive";
 
 impl Strategy for PriorityLevelConfiguration {
     fn options(&self) -> KindOptions {
@@ -89,7 +91,7 @@ impl Strategy for PriorityLevelConfiguration {
         {
             for (key, n) in [
                 ("queues", QUEUES_DEFAULT),
-                ("handSize", HAND_DEFAULT),
+                ("handSize", HAND_SIZE_DEFAULT),
                 ("queueLengthLimit", QUEUE_LENGTH_DEFAULT),
             ] {
                 if int(queuing, &[key]).unwrap_or(0) == 0 {
@@ -105,9 +107,14 @@ impl Strategy for PriorityLevelConfiguration {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        if get(object, &["metadata", "annotations", ZERO_SHARES]).is_some() {
+        if get(
+            object,
+            &["metadata", "annotations", PRESERVE_ZERO_SHARES_ANNOTATION],
+        )
+        .is_some()
+        {
             let path = Path::new("metadata").child("annotations");
-            let why = format!("annotation '{ZERO_SHARES}' is forbidden");
+            let why = format!("annotation '{PRESERVE_ZERO_SHARES_ANNOTATION}' is forbidden");
             errors.push(Error::forbidden(&path, why));
         }
         let at = Path::new("spec");
@@ -125,7 +132,7 @@ impl Strategy for PriorityLevelConfiguration {
                 }
                 if let Some(e) = part("exempt") {
                     let at = at.child("exempt");
-                    super::validate_minimum(&mut errors, &at, e, SHARES, 0, NOT_NEGATIVE);
+                    super::validate_minimum(&mut errors, &at, e, SHARES_FIELD, 0, NOT_NEGATIVE);
                     validate_lendable(&mut errors, &at, e);
                 }
             }
@@ -142,7 +149,7 @@ impl Strategy for PriorityLevelConfiguration {
                     )),
                 }
             }
-            other => errors.push(not_supported(
+            other => errors.push(not_supported_unsorted(
                 &at.child("type"),
                 other,
                 &["Exempt", "Limited"],
@@ -157,7 +164,7 @@ impl Strategy for PriorityLevelConfiguration {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -165,7 +172,11 @@ impl Strategy for PriorityLevelConfiguration {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let number = |path: &[&str]| get(object, path).cloned().unwrap_or_else(|| or_none(""));
+        let number = |path: &[&str]| {
+            get(object, path)
+                .cloned()
+                .unwrap_or_else(|| text_or_none(""))
+        };
         let shares = [
             number(&["spec", "limited", "nominalConcurrencyShares"]),
             number(&["spec", "exempt", "nominalConcurrencyShares"]),
@@ -177,7 +188,7 @@ impl Strategy for PriorityLevelConfiguration {
             now,
             [
                 text(object, &["spec", "type"]).into(),
-                shares.unwrap_or_else(|| or_none("")),
+                shares.unwrap_or_else(|| text_or_none("")),
                 queuing("queues"),
                 queuing("handSize"),
                 queuing("queueLengthLimit"),
@@ -194,14 +205,14 @@ fn validate_lendable(errors: &mut Errors, at: &Path, v: &Value) {
 }
 
 fn validate_limited(errors: &mut Errors, at: &Path, limited: &Value) {
-    super::validate_minimum(errors, at, limited, SHARES, 0, NOT_NEGATIVE);
-    validate_response(errors, &at.child("limitResponse"), limited);
+    super::validate_minimum(errors, at, limited, SHARES_FIELD, 0, NOT_NEGATIVE);
+    validate_limit_response(errors, &at.child("limitResponse"), limited);
     validate_lendable(errors, at, limited);
     let why = "if specified, must be a non-negative integer";
     super::validate_minimum(errors, at, limited, "borrowingLimitPercent", 0, why);
 }
 
-fn validate_response(errors: &mut Errors, at: &Path, limited: &Value) {
+fn validate_limit_response(errors: &mut Errors, at: &Path, limited: &Value) {
     let response = limited.get("limitResponse").unwrap_or(&Value::Null);
     let queuing = get_field(response, "queuing");
     match text(response, &["type"]) {
@@ -217,7 +228,7 @@ fn validate_response(errors: &mut Errors, at: &Path, limited: &Value) {
                 "must not be empty if limited.limitResponse.type is Limited",
             )),
         },
-        other => errors.push(not_supported(
+        other => errors.push(not_supported_unsorted(
             &at.child("type"),
             other,
             &["Queue", "Reject"],
@@ -227,9 +238,9 @@ fn validate_response(errors: &mut Errors, at: &Path, limited: &Value) {
 
 fn validate_queuing(errors: &mut Errors, at: &Path, queuing: &Value) {
     for key in ["queueLengthLimit", "queues", "handSize"] {
-        super::validate_minimum(errors, at, queuing, key, 1, POSITIVE);
+        super::validate_minimum(errors, at, queuing, key, 1, POSITIVE_MESSAGE);
     }
-    let (queues, hand) = (
+    let (queues, hand_size) = (
         int(queuing, &["queues"]).unwrap_or(0),
         int(queuing, &["handSize"]).unwrap_or(0),
     );
@@ -237,14 +248,14 @@ fn validate_queuing(errors: &mut Errors, at: &Path, queuing: &Value) {
         let why = format!("must not be greater than {QUEUES_MAX}");
         errors.push(Error::invalid(&at.child("queues"), queues, why));
     }
-    if hand > queues {
+    if hand_size > queues {
         let why = format!("should not be greater than queues ({queues})");
-        errors.push(Error::invalid(&at.child("handSize"), hand, why));
-    } else if hand > 0 && !has_enough_entropy(queues, hand) {
+        errors.push(Error::invalid(&at.child("handSize"), hand_size, why));
+    } else if hand_size > 0 && !has_enough_entropy(queues, hand_size) {
         let why = format!(
-            "required entropy bits of deckSize {queues} and handSize {hand} should not be greater than {HASH_BITS}"
+            "required entropy bits of deckSize {queues} and handSize {hand_size} should not be greater than {HASH_BITS}"
         );
-        errors.push(Error::invalid(&at.child("handSize"), hand, why));
+        errors.push(Error::invalid(&at.child("handSize"), hand_size, why));
     }
 }
 
@@ -259,7 +270,7 @@ fn has_enough_entropy(queues: i64, hand: i64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     const LEVEL: PriorityLevelConfiguration = PriorityLevelConfiguration;
 
@@ -271,7 +282,7 @@ mod tests {
         let o = defaulted(&LEVEL, o);
         assert_eq!(o["spec"]["limited"]["nominalConcurrencyShares"], 30);
         assert_eq!(
-            fields(&LEVEL.validate(&cx(), &o)),
+            error_paths(&LEVEL.validate(&cx(), &o)),
             ["spec.limited.limitResponse.queuing.handSize"]
         );
     }
@@ -279,7 +290,7 @@ mod tests {
     #[test]
     fn only_the_exempt_level_is_exempt() {
         let error_fields = |name: &str, spec: Value| {
-            fields(&LEVEL.validate(&cx(), &json!({"metadata": {"name": name}, "spec": spec})))
+            error_paths(&LEVEL.validate(&cx(), &json!({"metadata": {"name": name}, "spec": spec})))
         };
         assert!(error_fields("exempt", json!({"type": "Exempt", "exempt": {}})).is_empty());
         assert_eq!(
@@ -293,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hash_selects_every_hand() {
+    fn queues_and_hand_size_are_limited_by_the_hash_bits() {
         assert!(has_enough_entropy(128, 8) && has_enough_entropy(1024, 6));
         assert!(!has_enough_entropy(128, 9) && !has_enough_entropy(10_000_000, 10_000_000));
     }

@@ -7,28 +7,28 @@ use kontiki_api::object::{get, int, list, map_mut, name, text};
 use kontiki_api::well_known::INGRESS_CLASS_ANNOTATION;
 use serde_json::{Value, json};
 
-use crate::fields::{get_field, restore};
-use crate::printers::{AGE, Column, NAME, age, or_none, string};
+use crate::fields::{get_field, restore_field};
+use crate::printers::{AGE, Column, NAME, age, string_column, text_or_none};
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, PORT_RANGE, add_invalid, is_port, port_name_errors};
+use crate::validation::{Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port, port_name_errors};
 
 pub(crate) struct Ingress;
 
 static COLUMNS: [Column; 6] = [
     NAME,
-    string(
+    string_column(
         "Class",
         "The name of the IngressClass resource that should be used for additional configuration",
     ),
-    string(
+    string_column(
         "Hosts",
         "Hosts that incoming requests are matched against before the ingress rule",
     ),
-    string(
+    string_column(
         "Address",
         "Address is a list containing ingress points for the load-balancer",
     ),
-    string("Ports", "Ports of TLS configurations that open"),
+    string_column("Ports", "Ports of TLS configurations that open"),
     AGE,
 ];
 
@@ -41,7 +41,7 @@ impl Strategy for Ingress {
         KindOptions {
             short_names: &["ing"],
             has_generation: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -69,7 +69,7 @@ impl Strategy for Ingress {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
@@ -126,8 +126,8 @@ impl Strategy for Ingress {
         };
         vec![
             name(object).into(),
-            or_none(class),
-            hosts(object).into(),
+            text_or_none(class),
+            hosts_cell(object).into(),
             addresses.join(",").into(),
             ports.into(),
             age(object, now),
@@ -135,7 +135,7 @@ impl Strategy for Ingress {
     }
 }
 
-fn hosts(object: &Value) -> String {
+fn hosts_cell(object: &Value) -> String {
     let host_names: Vec<&str> = list(object, &["spec", "rules"])
         .iter()
         .map(|r| text(r, &["host"]))
@@ -320,11 +320,11 @@ fn validate_backend(errors: &mut Errors, at: &Path, backend: &Value) {
                 int(port, &["number"]).unwrap_or_default(),
             ) {
                 ("", 0) => errors.push(Error::required(at, "port name or number is required")),
-                ("", n) if !is_port(n) => {
+                ("", n) if !is_valid_port(n) => {
                     errors.push(Error::invalid(
                         &path.child("port").child("number"),
                         n,
-                        PORT_RANGE,
+                        PORT_RANGE_MESSAGE,
                     ));
                 }
                 ("", _) => {}

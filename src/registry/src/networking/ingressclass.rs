@@ -7,7 +7,7 @@ use kontiki_api::object::{get, text};
 use serde_json::Value;
 
 use crate::fields::{default_text, get_field, object_mut};
-use crate::printers::{AGE, Column, NAME, or_none, row_with_name_and_age, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_immutable};
 
@@ -15,11 +15,11 @@ pub(crate) struct IngressClass;
 
 static COLUMNS: [Column; 4] = [
     NAME,
-    string(
+    string_column(
         "Controller",
         "Controller that is responsible for handling this class",
     ),
-    string(
+    string_column(
         "Parameters",
         "A reference to a resource with additional parameters",
     ),
@@ -32,7 +32,7 @@ impl Strategy for IngressClass {
     fn options(&self) -> KindOptions {
         KindOptions {
             has_generation: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -119,7 +119,7 @@ impl Strategy for IngressClass {
             now,
             [
                 text(object, &["spec", "controller"]).into(),
-                or_none(&parameters),
+                text_or_none(&parameters),
             ],
         )
     }
@@ -130,12 +130,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn the_controller_is_required_and_immutable() {
         assert_eq!(
-            fields(&IngressClass.validate(&cx(), &json!({}))),
+            error_paths(&IngressClass.validate(&cx(), &json!({}))),
             ["spec.controller"]
         );
         let class_with = |c: &str| {
@@ -150,7 +150,7 @@ mod tests {
                 .is_empty()
         );
         assert_eq!(
-            fields(&IngressClass.validate_update(
+            error_paths(&IngressClass.validate_update(
                 &cx(),
                 &class_with("a.com/c"),
                 &class_with("a.com/b")

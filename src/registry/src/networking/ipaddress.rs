@@ -9,16 +9,16 @@ use serde_json::Value;
 
 use crate::core::service::reserves_address;
 use crate::fields::semantically_equal;
-use crate::printers::{Column, NAME, age, string};
+use crate::printers::{Column, NAME, age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, invalid_formatted};
+use crate::validation::{Errors, invalid_with_go_value};
 
 pub(crate) struct IpAddress;
 
 /// Rows also have a cell with the age, which has no column, as upstream.
 static COLUMNS: [Column; 2] = [
     NAME,
-    string(
+    string_column(
         "ParentRef",
         "ParentRef references the resource that an IPAddress is attached to. An IPAddress must reference a parent object.",
     ),
@@ -28,7 +28,7 @@ impl Strategy for IpAddress {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["ip"],
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -80,7 +80,7 @@ impl Strategy for IpAddress {
                 part("namespace"),
                 part("name")
             );
-            errors.push(invalid_formatted(
+            errors.push(invalid_with_go_value(
                 &Path::new("spec").child("parentRef"),
                 go_json,
                 "field is immutable",
@@ -115,7 +115,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn names_are_addresses_and_a_parent_is_required() {
@@ -123,13 +123,13 @@ mod tests {
         assert_eq!(IpAddress.validate_name("2001:DB8::1", false).len(), 1);
         assert_eq!(IpAddress.validate_name("x", false).len(), 1);
         assert_eq!(
-            fields(&IpAddress.validate(&cx(), &json!({"spec": {}}))),
+            error_paths(&IpAddress.validate(&cx(), &json!({"spec": {}}))),
             ["spec.parentRef"]
         );
         let with_parent =
             |n: &str| json!({"spec": {"parentRef": {"resource": "services", "name": n}}});
         assert_eq!(
-            fields(&IpAddress.validate_update(&cx(), &with_parent("a"), &with_parent("b"))),
+            error_paths(&IpAddress.validate_update(&cx(), &with_parent("a"), &with_parent("b"))),
             ["spec.parentRef"]
         );
     }

@@ -6,18 +6,18 @@ use kontiki_api::object::{get, int, list, map_mut, text};
 use serde_json::{Value, json};
 
 use crate::fields::{default_text, default_value, get_field, items_mut, object_mut};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, selector, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, selector_cell, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
-    Errors, PORT_RANGE, add_invalid, is_port, not_supported, port_name_errors, validate_cidr,
-    validate_label_selector,
+    Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port, not_supported_unsorted,
+    port_name_errors, validate_cidr, validate_label_selector,
 };
 
 pub(crate) struct NetworkPolicy;
 
 static COLUMNS: [Column; 3] = [
     NAME,
-    string(
+    string_column(
         "Pod-Selector",
         "podSelector selects the pods to which this NetworkPolicy object applies. The array of rules is applied to any pods selected by this field. An empty selector matches all pods in the policy's namespace. Multiple network policies can select the same set of pods. In this case, the ingress rules for each are combined additively. This field is optional. If it is not specified, it defaults to an empty selector.",
     ),
@@ -93,7 +93,7 @@ impl Strategy for NetworkPolicy {
         }
         for (i, t) in types.iter().filter_map(Value::as_str).enumerate() {
             if !["Ingress", "Egress"].contains(&t) {
-                errors.push(not_supported(
+                errors.push(not_supported_unsorted(
                     &at.child("policyTypes").index(i),
                     t,
                     &["Ingress", "Egress"],
@@ -111,7 +111,7 @@ impl Strategy for NetworkPolicy {
         row_with_name_and_age(
             object,
             now,
-            [selector(get(object, &["spec", "podSelector"]))],
+            [selector_cell(get(object, &["spec", "podSelector"]))],
         )
     }
 }
@@ -136,8 +136,12 @@ fn validate_port(errors: &mut Errors, at: &Path, port: &Value) {
         }
         (Some(n), _) => {
             let number = n.as_i64().unwrap_or_default();
-            if !is_port(number) {
-                errors.push(Error::invalid(&at.child("port"), number, PORT_RANGE));
+            if !is_valid_port(number) {
+                errors.push(Error::invalid(
+                    &at.child("port"),
+                    number,
+                    PORT_RANGE_MESSAGE,
+                ));
             }
             if let Some(end) = end {
                 if end < number {
@@ -145,8 +149,12 @@ fn validate_port(errors: &mut Errors, at: &Path, port: &Value) {
                     let why = "must be greater than or equal to `port`";
                     errors.push(Error::invalid(&at.child("endPort"), number, why));
                 }
-                if !is_port(end) {
-                    errors.push(Error::invalid(&at.child("endPort"), end, PORT_RANGE));
+                if !is_valid_port(end) {
+                    errors.push(Error::invalid(
+                        &at.child("endPort"),
+                        end,
+                        PORT_RANGE_MESSAGE,
+                    ));
                 }
             }
         }
@@ -212,7 +220,7 @@ fn validate_ip_block(errors: &mut Errors, at: &Path, block: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn policy_types_default_to_the_rules() {
@@ -228,7 +236,7 @@ mod tests {
         let o = json!({"spec": {"policyTypes": ["x"], "egress": [{"to": [{}, {"ipBlock": {"cidr": "10.0.0.0/8",
             "except": ["11.0.0.0/8", "10.1.0.0/16"]}}], "ports": [{"port": 80, "endPort": 70}]}]}});
         assert_eq!(
-            fields(&NetworkPolicy.validate(&cx(), &defaulted(&NetworkPolicy, o))),
+            error_paths(&NetworkPolicy.validate(&cx(), &defaulted(&NetworkPolicy, o))),
             [
                 "spec.egress[0].ports[0].endPort",
                 "spec.egress[0].to[0]",

@@ -5,8 +5,8 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{list, map_mut};
 use serde_json::{Value, json};
 
-use crate::fields::restore;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::fields::restore_field;
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, Strategy};
 use crate::validation::{Errors, validate_cidr};
 
@@ -14,7 +14,7 @@ pub(crate) struct ServiceCidr;
 
 static COLUMNS: [Column; 3] = [
     NAME,
-    string(
+    string_column(
         "CIDRs",
         "CIDRs defines the IP blocks in CIDR notation (e.g. \"192.168.0.0/24\" or \"2001:db8::/64\") from which to assign service cluster IPs. Max of two CIDRs is allowed, one of each IP family. This field is immutable.",
     ),
@@ -60,7 +60,7 @@ impl Strategy for ServiceCidr {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -95,12 +95,12 @@ impl Strategy for ServiceCidr {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn cidrs_are_canonical_and_one_per_family() {
         let error_fields =
-            |c: Value| fields(&ServiceCidr.validate(&cx(), &json!({"spec": {"cidrs": c}})));
+            |c: Value| error_paths(&ServiceCidr.validate(&cx(), &json!({"spec": {"cidrs": c}})));
         assert!(error_fields(json!(["10.0.0.0/24", "2001:db8::/64"])).is_empty());
         assert_eq!(error_fields(json!(["x"])), ["spec.cidrs[0]"]);
         assert_eq!(error_fields(json!(["10.0.0.1/24"])), ["spec.cidrs[0]"]);
@@ -118,6 +118,6 @@ mod tests {
             &with_cidr("10.1.0.0/24"),
             &with_cidr("10.0.0.0/24"),
         );
-        assert_eq!(fields(&e), ["spec.cidrs[0]"]);
+        assert_eq!(error_paths(&e), ["spec.cidrs[0]"]);
     }
 }

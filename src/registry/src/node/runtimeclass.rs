@@ -8,20 +8,20 @@ use serde_json::Value;
 
 use crate::pod_spec::resources;
 use crate::pod_spec::scheduling::validate_tolerations;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_immutable, validate_labels};
 
 pub(crate) struct RuntimeClass;
 
-static COLUMNS: [Column; 3] = [NAME, string("Handler", ""), AGE];
+static COLUMNS: [Column; 3] = [NAME, string_column("Handler", ""), AGE];
 
 impl Strategy for RuntimeClass {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_create_on_update: true,
             allow_unconditional_update: false,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -83,21 +83,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn the_handler_is_a_dns_label_and_immutable() {
         assert_eq!(
-            fields(&RuntimeClass.validate(&cx(), &json!({}))),
+            error_paths(&RuntimeClass.validate(&cx(), &json!({}))),
             ["handler"]
         );
         assert_eq!(
-            fields(&RuntimeClass.validate(&cx(), &json!({"handler": "A b"}))),
+            error_paths(&RuntimeClass.validate(&cx(), &json!({"handler": "A b"}))),
             ["handler"]
         );
         let with_handler = |h: &str| json!({"handler": h});
         assert_eq!(
-            fields(&RuntimeClass.validate_update(&cx(), &with_handler("i"), &with_handler("h"))),
+            error_paths(&RuntimeClass.validate_update(
+                &cx(),
+                &with_handler("i"),
+                &with_handler("h")
+            )),
             ["handler"]
         );
     }

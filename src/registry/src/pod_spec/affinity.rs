@@ -151,7 +151,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     #[test]
     fn terms_and_weights_are_validated() {
@@ -163,7 +163,7 @@ mod tests {
         });
         validate_affinity(&mut e, &Path::new("a"), &a);
         assert_eq!(
-            fields(&e),
+            error_paths(&e),
             [
                 format!(
                     "a.nodeAffinity.{REQUIRED}.nodeSelectorTerms[0].matchExpressions[0].operator"

@@ -24,7 +24,7 @@ pub(crate) fn validate_annotations(errors: &mut Errors, at: &Path, pod: &Value) 
         if key == MIRROR_POD_ANNOTATION && text(pod, &["spec", "nodeName"]).is_empty() {
             let why = "must set spec.nodeName if mirror pod annotation is set";
             errors.push(Error::invalid(&path, value, why));
-        } else if key == POD_DELETION_COST_ANNOTATION && !is_cost(value) {
+        } else if key == POD_DELETION_COST_ANNOTATION && !is_valid_deletion_cost(value) {
             errors.push(Error::invalid(&path, value, "must be a 32bit integer"));
         } else if key == POD_SECCOMP_ANNOTATION
             || key.starts_with(CONTAINER_SECCOMP_ANNOTATION_PREFIX)
@@ -46,7 +46,7 @@ pub(crate) fn validate_annotations(errors: &mut Errors, at: &Path, pod: &Value) 
 }
 
 /// Whether a deletion cost is an integer in the canonical form of Go's `strconv`.
-fn is_cost(value: &str) -> bool {
+fn is_valid_deletion_cost(value: &str) -> bool {
     value.parse::<i32>().is_ok_and(|n| n.to_string() == value)
 }
 
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn annotations_with_a_meaning_are_validated() {
+    fn well_known_annotations_are_validated() {
         for (key, value, is_valid) in [
             (MIRROR_POD_ANNOTATION, "x", false),
             (POD_DELETION_COST_ANNOTATION, "-5", true),

@@ -7,13 +7,13 @@ use kontiki_api::names;
 use kontiki_api::object::{get, int, is_true, list, text};
 use serde_json::Value;
 
-use super::env::{validate_env, validate_env_from, validate_file_volumes};
+use super::env::{validate_env, validate_env_from, validate_file_key_ref_volumes};
 use super::probes::{validate_lifecycle, validate_probe};
 use super::{ephemeral_containers, resources, restart_rules, security};
 use crate::fields::get_field;
 use crate::validation::{
-    Errors, PORT_RANGE, add_invalid, is_port, not_supported, port_name_errors,
-    validate_local_descending_path,
+    Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port, not_supported_unsorted,
+    port_name_errors, validate_local_descending_path,
 };
 
 const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
@@ -24,7 +24,7 @@ const PROPAGATIONS: [&str; 3] = ["Bidirectional", "HostToContainer", "None"];
 pub(super) struct PodContext<'a> {
     pub(super) spec: &'a Value,
     /// The names of the pod's valid volumes.
-    pub(super) volumes: HashSet<&'a str>,
+    pub(super) volume_names: HashSet<&'a str>,
 }
 
 pub(super) fn validate_containers(errors: &mut Errors, at: &Path, pod: &PodContext<'_>) {
@@ -39,7 +39,7 @@ pub(super) fn validate_containers(errors: &mut Errors, at: &Path, pod: &PodConte
         validate_container(errors, &at, c, pod);
         validate_unique_name(errors, &at, c, &mut seen);
         restart_rules::validate(errors, &at, c);
-        validate_handlers(errors, &at, c);
+        validate_probes_and_lifecycle(errors, &at, c);
     }
     validate_host_ports(errors, &path, containers);
     let path = at.child("initContainers");
@@ -49,7 +49,7 @@ pub(super) fn validate_containers(errors: &mut Errors, at: &Path, pod: &PodConte
         validate_unique_name(errors, &at, c, &mut seen);
         restart_rules::validate(errors, &at, c);
         match text(c, &["restartPolicy"]) {
-            "Always" => validate_handlers(errors, &at, c),
+            "Always" => validate_probes_and_lifecycle(errors, &at, c),
             _ => validate_init_container(errors, &at, c),
         }
         validate_host_ports(errors, &path, std::slice::from_ref(c));
@@ -86,7 +86,7 @@ fn validate_init_container(errors: &mut Errors, at: &Path, container: &Value) {
     }
 }
 
-fn validate_handlers(errors: &mut Errors, at: &Path, container: &Value) {
+fn validate_probes_and_lifecycle(errors: &mut Errors, at: &Path, container: &Value) {
     if let Some(l) = get_field(container, "lifecycle") {
         validate_lifecycle(errors, &at.child("lifecycle"), l);
     }
@@ -128,7 +128,7 @@ pub(super) fn validate_container(
         errors.push(Error::required(&at.child("terminationMessagePolicy"), ""));
     } else if !["File", "FallbackToLogsOnError"].contains(&policy) {
         let supported = ["File", "FallbackToLogsOnError"];
-        errors.push(not_supported(
+        errors.push(not_supported_unsorted(
             &at.child("terminationMessagePolicy"),
             policy,
             &supported,
@@ -142,7 +142,7 @@ pub(super) fn validate_container(
     );
     validate_env(errors, &at.child("env"), list(container, &["env"]));
     validate_env_from(errors, &at.child("envFrom"), list(container, &["envFrom"]));
-    validate_file_volumes(
+    validate_file_key_ref_volumes(
         errors,
         &at.child("env"),
         list(container, &["env"]),
@@ -154,7 +154,12 @@ pub(super) fn validate_container(
         let why = "when `hostUsers` is false";
         errors.push(Error::forbidden(&at.child("volumeDevices"), why));
     }
-    validate_volume_mounts(errors, &at.child("volumeMounts"), container, &pod.volumes);
+    validate_volume_mounts(
+        errors,
+        &at.child("volumeMounts"),
+        container,
+        &pod.volume_names,
+    );
     let pull = text(container, &["imagePullPolicy"]);
     if pull.is_empty() {
         errors.push(Error::required(&at.child("imagePullPolicy"), ""));
@@ -198,11 +203,19 @@ fn validate_ports(errors: &mut Errors, at: &Path, ports: &[Value], host_network:
         );
         if port == 0 {
             errors.push(Error::required(&at.child("containerPort"), ""));
-        } else if !is_port(port) {
-            errors.push(Error::invalid(&at.child("containerPort"), port, PORT_RANGE));
+        } else if !is_valid_port(port) {
+            errors.push(Error::invalid(
+                &at.child("containerPort"),
+                port,
+                PORT_RANGE_MESSAGE,
+            ));
         }
-        if host_port != 0 && !is_port(host_port) {
-            errors.push(Error::invalid(&at.child("hostPort"), host_port, PORT_RANGE));
+        if host_port != 0 && !is_valid_port(host_port) {
+            errors.push(Error::invalid(
+                &at.child("hostPort"),
+                host_port,
+                PORT_RANGE_MESSAGE,
+            ));
         }
         let protocol = text(entry, &["protocol"]);
         if protocol.is_empty() {
@@ -314,7 +327,7 @@ fn validate_recursive_read_only(errors: &mut Errors, at: &Path, mount: &Value) {
         }
         Some(other) => {
             let supported = ["Disabled", "Enabled", "IfPossible"];
-            errors.push(not_supported(at, other, &supported));
+            errors.push(not_supported_unsorted(at, other, &supported));
         }
     }
 }
@@ -343,7 +356,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     fn error_fields(mut spec: Value) -> Vec<String> {
         super::super::default_pod_spec(&mut spec);
@@ -353,10 +366,10 @@ mod tests {
             &Path::new("s"),
             &PodContext {
                 spec: &spec,
-                volumes: HashSet::from(["v"]),
+                volume_names: HashSet::from(["v"]),
             },
         );
-        fields(&e)
+        error_paths(&e)
     }
 
     #[test]
@@ -435,8 +448,8 @@ mod tests {
             error_fields(json!({"containers": [c], "initContainers": [init]})),
             ["s.initContainers[0].livenessProbe"]
         );
-        let mut side = init;
-        side["restartPolicy"] = "Always".into();
-        assert!(error_fields(json!({"containers": [c], "initContainers": [side]})).is_empty());
+        let mut sidecar = init;
+        sidecar["restartPolicy"] = "Always".into();
+        assert!(error_fields(json!({"containers": [c], "initContainers": [sidecar]})).is_empty());
     }
 }

@@ -4,9 +4,9 @@
 use kontiki_api::object::{get, is_true, text};
 use serde_json::{Value, json};
 
-use super::resources::container_requests;
+use super::resources::total_container_requests;
 use crate::fields::{
-    default_int, default_text, default_value, get_field, items_mut, object_mut, remove,
+    default_int, default_text, default_value, get_field, items_mut, object_mut, remove_field,
 };
 
 /// The default mode of projected files.
@@ -15,11 +15,11 @@ const FILE_MODE: i64 = 0o644;
 const TOKEN_SECONDS: i64 = 3600;
 /// The fields of a pod spec with containers.
 /// The first two are those whose containers can have resources and ports.
-pub(crate) const CONTAINER_LISTS: [&str; 3] =
+pub(crate) const CONTAINER_LIST_FIELDS: [&str; 3] =
     ["containers", "initContainers", "ephemeralContainers"];
 
 /// Sets the defaults of the pod template in the field `template` of a workload's spec.
-pub(crate) fn default_template(spec: &mut Value) {
+pub(crate) fn default_pod_template(spec: &mut Value) {
     default_value(spec, "template", json!({}));
     let Some(template) = object_mut(spec, "template") else {
         return;
@@ -39,7 +39,7 @@ pub(crate) fn default_pod_spec(spec: &mut Value) {
     default_value(spec, "terminationGracePeriodSeconds", 30);
     default_value(spec, "securityContext", json!({}));
     default_service_account(spec);
-    for key in CONTAINER_LISTS {
+    for key in CONTAINER_LIST_FIELDS {
         for c in items_mut(spec, key) {
             default_container(c);
         }
@@ -50,14 +50,14 @@ pub(crate) fn default_pod_spec(spec: &mut Value) {
 }
 
 /// Sets the defaults that only pods get.
-pub(crate) fn default_pod(spec: &mut Value) {
-    for key in &CONTAINER_LISTS[..2] {
+pub(crate) fn default_pod_only_fields(spec: &mut Value) {
+    for key in &CONTAINER_LIST_FIELDS[..2] {
         items_mut(spec, key).iter_mut().for_each(default_requests);
     }
     default_pod_level_requests(spec);
     default_value(spec, "enableServiceLinks", true);
     let host_network = is_true(spec, &["hostNetwork"]);
-    for key in &CONTAINER_LISTS[..2] {
+    for key in &CONTAINER_LIST_FIELDS[..2] {
         for c in items_mut(spec, key) {
             for port in items_mut(c, "ports").iter_mut().filter(|_| host_network) {
                 if let Some(n) = port
@@ -78,7 +78,7 @@ fn default_pod_level_requests(spec: &mut Value) {
     let Some(limits) = limits.filter(|l| !l.is_empty()).cloned() else {
         return;
     };
-    let container_totals = container_requests(spec);
+    let container_totals = total_container_requests(spec);
     let Some(resources) = object_mut(spec, "resources") else {
         return;
     };
@@ -136,14 +136,14 @@ fn default_container(container: &mut Value) {
     default_value(container, "resources", json!({}));
     default_text(container, "terminationMessagePath", "/dev/termination-log");
     default_text(container, "terminationMessagePolicy", "File");
-    let policy = pull_policy(text(container, &["image"]));
+    let policy = default_pull_policy(text(container, &["image"]));
     default_text(container, "imagePullPolicy", policy);
     for port in items_mut(container, "ports") {
         default_text(port, "protocol", "TCP");
     }
     for e in items_mut(container, "env") {
         if let Some(from) = object_mut(e, "valueFrom") {
-            default_references(from);
+            default_field_refs(from);
         }
     }
     for key in ["livenessProbe", "readinessProbe", "startupProbe"] {
@@ -161,7 +161,7 @@ fn default_container(container: &mut Value) {
 }
 
 /// `Always` for images without a tag or with `latest`, `IfNotPresent` for all others.
-fn pull_policy(image: &str) -> &'static str {
+fn default_pull_policy(image: &str) -> &'static str {
     let (name, has_digest) = image
         .split_once('@')
         .map_or((image, false), |(n, _)| (n, true));
@@ -174,7 +174,7 @@ fn pull_policy(image: &str) -> &'static str {
 }
 
 /// Sets the defaults of `fieldRef` and `resourceFieldRef`.
-fn default_references(from: &mut Value) {
+fn default_field_refs(from: &mut Value) {
     if let Some(f) = object_mut(from, "fieldRef") {
         default_text(f, "apiVersion", "v1");
     }
@@ -219,7 +219,7 @@ fn default_volume(volume: &mut Value) {
     if let Some(d) = object_mut(volume, "downwardAPI") {
         items_mut(d, "items")
             .iter_mut()
-            .for_each(default_references);
+            .for_each(default_field_refs);
     }
     if let Some(p) = object_mut(volume, "projected") {
         for source in items_mut(p, "sources") {
@@ -229,13 +229,13 @@ fn default_volume(volume: &mut Value) {
             if let Some(d) = object_mut(source, "downwardAPI") {
                 items_mut(d, "items")
                     .iter_mut()
-                    .for_each(default_references);
+                    .for_each(default_field_refs);
             }
         }
     }
     default_volume_source(volume);
     if let Some(image) = object_mut(volume, "image") {
-        let policy = pull_policy(text(image, &["reference"]));
+        let policy = default_pull_policy(text(image, &["reference"]));
         default_text(image, "pullPolicy", policy);
     }
     if let Some(claim) =
@@ -277,7 +277,7 @@ pub(crate) fn default_volume_source(volume: &mut Value) {
         .is_some_and(|e| text(e, &["medium"]).is_empty())
         && let Some(e) = object_mut(volume, "emptyDir")
     {
-        remove(e, "medium");
+        remove_field(e, "medium");
     }
 }
 
@@ -296,7 +296,7 @@ mod tests {
             ("nginx@sha256:0123", "IfNotPresent"),
             ("nginx:latest@sha256:0123", "Always"),
         ] {
-            assert_eq!(pull_policy(image), policy, "{image}");
+            assert_eq!(default_pull_policy(image), policy, "{image}");
         }
     }
 
@@ -312,10 +312,10 @@ mod tests {
             "hostNetwork": true, "serviceAccount": "sa",
         });
         default_pod_spec(&mut spec);
-        default_pod(&mut spec);
+        default_pod_only_fields(&mut spec);
         let once = spec.clone();
         default_pod_spec(&mut spec);
-        default_pod(&mut spec);
+        default_pod_only_fields(&mut spec);
         assert_eq!(spec, once);
         let c = &spec["containers"][0];
         assert_eq!(
@@ -343,7 +343,7 @@ mod tests {
         let c = json!({"name": "c", "resources": {"requests": {"cpu": "250m"}}});
         let limits = json!({"cpu": "1", "memory": "1Gi"});
         let mut spec = json!({"resources": {"limits": limits}, "containers": [c, c]});
-        default_pod(&mut spec);
+        default_pod_only_fields(&mut spec);
         let requests = json!({"cpu": "500m", "memory": "1Gi"});
         assert_eq!(spec["resources"]["requests"], requests);
     }
@@ -351,7 +351,7 @@ mod tests {
     #[test]
     fn missing_templates_get_defaults() {
         let mut spec = json!({});
-        default_template(&mut spec);
+        default_pod_template(&mut spec);
         assert_eq!(spec["template"]["spec"]["restartPolicy"], "Always");
     }
 }

@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use crate::fields::get_field;
 use crate::validation::{
-    Errors, add_invalid, config_key_errors, not_supported, validate_path_no_backsteps,
+    Errors, add_invalid, config_key_errors, not_supported_unsorted, validate_path_no_backsteps,
 };
 
 /// The fields of a pod that variables can refer to.
-const FIELDS: [&str; 9] = [
+const ENV_FIELD_PATHS: [&str; 9] = [
     "metadata.name",
     "metadata.namespace",
     "metadata.uid",
@@ -23,8 +23,8 @@ const FIELDS: [&str; 9] = [
     "status.podIP",
     "status.podIPs",
 ];
-/// The field paths that exist besides [`FIELDS`].
-const KNOWN: [&str; 5] = [
+/// The field paths that exist besides [`ENV_FIELD_PATHS`].
+const OTHER_FIELD_PATHS: [&str; 5] = [
     "metadata.annotations",
     "metadata.labels",
     "spec.restartPolicy",
@@ -51,7 +51,7 @@ pub(super) fn validate_env(errors: &mut Errors, at: &Path, variables: &[Value]) 
                 errors,
                 &at.index(i).child("name"),
                 name,
-                variable_name(name),
+                variable_name_errors(name),
             );
         }
         if let Some(from) = get_field(variable, "valueFrom") {
@@ -70,7 +70,12 @@ pub(super) fn validate_env_from(errors: &mut Errors, at: &Path, sources: &[Value
         let at = at.index(i);
         let prefix = text(source, &["prefix"]);
         if !prefix.is_empty() {
-            add_invalid(errors, &at.child("prefix"), prefix, variable_name(prefix));
+            add_invalid(
+                errors,
+                &at.child("prefix"),
+                prefix,
+                variable_name_errors(prefix),
+            );
         }
         let mut found = 0;
         for key in ["configMapRef", "secretRef"] {
@@ -89,14 +94,14 @@ pub(super) fn validate_env_from(errors: &mut Errors, at: &Path, sources: &[Value
                 "must specify one of: `configMapRef` or `secretRef`",
             )),
             1 => {}
-            _ => errors.push(Error::invalid(&at, "", MORE_THAN_ONE)),
+            _ => errors.push(Error::invalid(&at, "", MORE_THAN_ONE_MESSAGE)),
         }
     }
 }
 
-const MORE_THAN_ONE: &str = "may not have more than one field specified at a time";
+const MORE_THAN_ONE_MESSAGE: &str = "may not have more than one field specified at a time";
 
-fn variable_name(name: &str) -> Vec<String> {
+fn variable_name_errors(name: &str) -> Vec<String> {
     let ok = name.bytes().all(|c| matches!(c, b' '..=b'~') && c != b'=');
     if ok && !name.is_empty() {
         return Vec::new();
@@ -119,7 +124,7 @@ fn validate_value_from(errors: &mut Errors, at: &Path, from: &Value, value: &str
         found += 1;
         let at = at.child(key);
         match key {
-            "fieldRef" => validate_field_ref(errors, &at, reference, &FIELDS),
+            "fieldRef" => validate_field_ref(errors, &at, reference, &ENV_FIELD_PATHS),
             // `false`: the reference is not in a volume.
             "resourceFieldRef" => validate_resource_field_ref(errors, &at, reference, false),
             "fileKeyRef" => validate_file_key_ref(errors, &at, reference),
@@ -144,7 +149,7 @@ fn validate_value_from(errors: &mut Errors, at: &Path, from: &Value, value: &str
             "may not be specified when `value` is not empty",
         ));
     } else if found > 1 {
-        errors.push(Error::invalid(at, "", MORE_THAN_ONE));
+        errors.push(Error::invalid(at, "", MORE_THAN_ONE_MESSAGE));
     }
 }
 
@@ -152,7 +157,7 @@ fn validate_file_key_ref(errors: &mut Errors, at: &Path, reference: &Value) {
     for field in ["key", "volumeName", "path"] {
         match (field, text(reference, &[field]), &at.child(field)) {
             (_, "", at) => errors.push(Error::required(at, "")),
-            ("key", key, at) => add_invalid(errors, at, key, variable_name(key)),
+            ("key", key, at) => add_invalid(errors, at, key, variable_name_errors(key)),
             ("path", path, at) => validate_path_no_backsteps(errors, at, path),
             _ => {}
         }
@@ -160,7 +165,12 @@ fn validate_file_key_ref(errors: &mut Errors, at: &Path, reference: &Value) {
 }
 
 /// Validates that each `fileKeyRef` refers to an `emptyDir` volume of the pod.
-pub(super) fn validate_file_volumes(errors: &mut Errors, at: &Path, env: &[Value], spec: &Value) {
+pub(super) fn validate_file_key_ref_volumes(
+    errors: &mut Errors,
+    at: &Path,
+    env: &[Value],
+    spec: &Value,
+) {
     for (i, e) in env.iter().enumerate() {
         let name = text(e, &["valueFrom", "fileKeyRef", "volumeName"]);
         if name.is_empty() {
@@ -216,11 +226,11 @@ pub(super) fn validate_field_ref(
                 ),
             )),
         }
-    } else if !FIELDS.contains(&path) && !KNOWN.contains(&path) {
+    } else if !ENV_FIELD_PATHS.contains(&path) && !OTHER_FIELD_PATHS.contains(&path) {
         let why = format!("error converting fieldPath: field label not supported: {path}");
         errors.push(Error::invalid(&at, path, why));
     } else if !allowed.contains(&path) {
-        errors.push(not_supported(&at, path, allowed));
+        errors.push(not_supported_unsorted(&at, path, allowed));
     }
 }
 
@@ -242,7 +252,11 @@ pub(super) fn validate_resource_field_ref(
         .iter()
         .any(|p| resource.starts_with(p));
     if !RESOURCES.contains(&resource) && !is_huge_pages {
-        return errors.push(not_supported(&at.child("resource"), resource, &RESOURCES));
+        return errors.push(not_supported_unsorted(
+            &at.child("resource"),
+            resource,
+            &RESOURCES,
+        ));
     }
     let divisor = text(reference, &["divisor"]);
     let Ok(quantity) = divisor.parse::<Quantity>() else {
@@ -290,12 +304,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     fn error_fields(e: Value) -> Vec<String> {
         let mut errors = Errors::new();
         validate_env(&mut errors, &Path::new("env"), &[e]);
-        fields(&errors)
+        error_paths(&errors)
     }
 
     #[test]

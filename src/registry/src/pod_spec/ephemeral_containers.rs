@@ -10,7 +10,7 @@ use super::containers::{PodContext, validate_container};
 use crate::validation::Errors;
 
 /// Container fields that ephemeral containers must not set, in the order of their errors.
-const FORBIDDEN: [&str; 8] = [
+const FORBIDDEN_FIELDS: [&str; 8] = [
     "ports",
     "resources",
     "resizePolicy",
@@ -20,14 +20,14 @@ const FORBIDDEN: [&str; 8] = [
     "startupProbe",
     "lifecycle",
 ];
-const WHY: &str = "cannot be set for an Ephemeral Container";
+const FORBIDDEN_MESSAGE: &str = "cannot be set for an Ephemeral Container";
 
-/// Validates the ephemeral containers of a pod. `others` are the names of its other containers.
+/// Validates the ephemeral containers of a pod. `other_container_names` are the names of its other containers.
 pub(super) fn validate(
     errors: &mut Errors,
     at: &Path,
     pod: &PodContext<'_>,
-    others: &HashSet<&str>,
+    other_container_names: &HashSet<&str>,
 ) {
     let mut names = HashSet::new();
     let path = at.child("ephemeralContainers");
@@ -35,21 +35,21 @@ pub(super) fn validate(
         let at = path.index(i);
         validate_container(errors, &at, container, pod);
         let name = text(container, &["name"]);
-        if others.contains(name) || !names.insert(name) {
+        if other_container_names.contains(name) || !names.insert(name) {
             errors.push(Error::duplicate(&at.child("name"), name));
         }
         let target = text(container, &["targetContainerName"]);
-        if !target.is_empty() && !others.contains(target) {
+        if !target.is_empty() && !other_container_names.contains(target) {
             errors.push(Error::not_found(&at.child("targetContainerName"), target));
         }
         let is_set = |key: &&&str| container.get(**key).is_some_and(|v| !is_empty(v));
-        let set = FORBIDDEN.iter().filter(is_set);
-        errors.extend(set.map(|key| Error::forbidden(&at.child(key), WHY)));
+        let set = FORBIDDEN_FIELDS.iter().filter(is_set);
+        errors.extend(set.map(|key| Error::forbidden(&at.child(key), FORBIDDEN_MESSAGE)));
         for (j, mount) in list(container, &["volumeMounts"]).iter().enumerate() {
             let at = at.child("volumeMounts").index(j);
             for key in ["subPath", "subPathExpr"] {
                 if !text(mount, &[key]).is_empty() {
-                    errors.push(Error::forbidden(&at.child(key), WHY));
+                    errors.push(Error::forbidden(&at.child(key), FORBIDDEN_MESSAGE));
                 }
             }
         }
@@ -70,7 +70,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     #[test]
     fn ephemeral_containers_need_unique_names_and_refuse_forbidden_fields() {
@@ -84,10 +84,10 @@ mod tests {
             let (mut errors, volumes) = (Errors::new(), HashSet::from(["v"]));
             let pod = PodContext {
                 spec: &spec,
-                volumes,
+                volume_names: volumes,
             };
             validate(&mut errors, &Path::new("s"), &pod, &HashSet::from(["c"]));
-            let found = fields(&errors).into_iter();
+            let found = error_paths(&errors).into_iter();
             let found = found.map(|f| f.trim_start_matches("s.ephemeralContainers[0].").to_owned());
             found.collect::<Vec<String>>()
         };

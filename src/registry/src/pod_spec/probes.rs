@@ -6,12 +6,12 @@ use serde_json::Value;
 
 use crate::fields::get_field;
 use crate::validation::{
-    Errors, NOT_NEGATIVE, PORT_RANGE, add_invalid, is_port, not_supported, port_name_errors,
-    validate_non_negative,
+    Errors, NOT_NEGATIVE_MESSAGE, PORT_RANGE_MESSAGE, add_invalid, is_valid_port,
+    not_supported_unsorted, port_name_errors, validate_non_negative,
 };
 
 /// The types of handlers.
-const HANDLERS: [&str; 4] = ["exec", "httpGet", "tcpSocket", "sleep"];
+const LIFECYCLE_HANDLERS: [&str; 4] = ["exec", "httpGet", "tcpSocket", "sleep"];
 
 /// Validates a probe. `needs_one_success` is true for probes whose `successThreshold` has to be 1, and `grace_allowed` for probes that may
 /// set `terminationGracePeriodSeconds`.
@@ -57,7 +57,7 @@ pub(super) fn validate_probe(
 pub(super) fn validate_lifecycle(errors: &mut Errors, at: &Path, lifecycle: &Value) {
     for key in ["postStart", "preStop"] {
         if let Some(h) = get_field(lifecycle, key) {
-            validate_handler(errors, &at.child(key), h, &HANDLERS);
+            validate_handler(errors, &at.child(key), h, &LIFECYCLE_HANDLERS);
         }
     }
 }
@@ -91,7 +91,7 @@ fn validate_handler(errors: &mut Errors, at: &Path, handler: &Value, allowed: &[
             ),
             "sleep" if int(action, &["seconds"]).unwrap_or_default() < 0 => {
                 let n = int(action, &["seconds"]).unwrap_or_default();
-                errors.push(Error::invalid(&at, n, NOT_NEGATIVE));
+                errors.push(Error::invalid(&at, n, NOT_NEGATIVE_MESSAGE));
             }
             _ => {}
         }
@@ -108,7 +108,7 @@ fn validate_http_get(errors: &mut Errors, at: &Path, http_get: &Value) {
     validate_port(errors, &at.child("port"), http_get.get("port"));
     let scheme = text(http_get, &["scheme"]);
     if !["HTTP", "HTTPS"].contains(&scheme) {
-        errors.push(not_supported(
+        errors.push(not_supported_unsorted(
             &at.child("scheme"),
             scheme,
             &["HTTP", "HTTPS"],
@@ -144,8 +144,8 @@ fn validate_port(errors: &mut Errors, at: &Path, port: Option<&Value>) {
 }
 
 fn validate_port_number(errors: &mut Errors, at: &Path, n: i64) {
-    if !is_port(n) {
-        errors.push(Error::invalid(at, n, PORT_RANGE));
+    if !is_valid_port(n) {
+        errors.push(Error::invalid(at, n, PORT_RANGE_MESSAGE));
     }
 }
 
@@ -154,12 +154,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     fn error_fields(p: Value) -> Vec<String> {
         let mut e = Errors::new();
         validate_probe(&mut e, &Path::new("p"), &p, true, true);
-        fields(&e)
+        error_paths(&e)
     }
 
     #[test]

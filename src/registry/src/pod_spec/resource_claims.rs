@@ -27,12 +27,14 @@ fn validate_sources(errors: &mut Errors, at: &Path, entry: &Value) {
 
 /// Validates `resourceClaims` of a pod's spec, and `resources.claims` of its containers.
 pub(super) fn validate_resource_claims(errors: &mut Errors, at: &Path, spec: &Value) {
-    let mut known = BTreeSet::new();
+    let mut claim_names = BTreeSet::new();
     for (i, entry) in list(spec, &["resourceClaims"]).iter().enumerate() {
         let at = at.child("resourceClaims").index(i);
         match text(entry, &["name"]) {
             "" => errors.push(Error::required(&at.child("name"), "")),
-            name if !known.insert(name) => errors.push(Error::duplicate(&at.child("name"), name)),
+            name if !claim_names.insert(name) => {
+                errors.push(Error::duplicate(&at.child("name"), name))
+            }
             name => add_invalid(errors, &at.child("name"), name, names::dns1123_label(name)),
         }
         let why = match SOURCES.map(|k| get_field(entry, k).is_some()) {
@@ -52,13 +54,18 @@ pub(super) fn validate_resource_claims(errors: &mut Errors, at: &Path, spec: &Va
             let claims = list(container, &["resources", "claims"]);
             if !claims.is_empty() {
                 let at = at.child(key).index(i).child("resources").child("claims");
-                validate_references(errors, &at, claims, &known);
+                validate_references(errors, &at, claims, &claim_names);
             }
         }
     }
 }
 
-fn validate_references(errors: &mut Errors, at: &Path, claims: &[Value], known: &BTreeSet<&str>) {
+fn validate_references(
+    errors: &mut Errors,
+    at: &Path,
+    claims: &[Value],
+    claim_names: &BTreeSet<&str>,
+) {
     let (mut seen, mut seen_names) = (HashSet::new(), HashSet::new());
     for (i, claim) in claims.iter().enumerate() {
         let (at, name, request) = (
@@ -84,8 +91,8 @@ fn validate_references(errors: &mut Errors, at: &Path, claims: &[Value], known: 
         if !seen.insert((name, request)) || is_repeated {
             errors.push(Error::duplicate(&at, name));
         }
-        if !known.contains(name) {
-            let listed: Vec<&str> = known.iter().copied().take(NAMES_SHOWN_MAX).collect();
+        if !claim_names.contains(name) {
+            let listed: Vec<&str> = claim_names.iter().copied().take(NAMES_SHOWN_MAX).collect();
             let suffix = match listed[..] {
                 [] => " which is empty".to_owned(),
                 _ => format!(": {}", listed.join(", ")),
@@ -101,7 +108,7 @@ fn validate_references(errors: &mut Errors, at: &Path, claims: &[Value], known: 
 /// Validates `status.resourceClaimStatuses` of a pod.
 pub(crate) fn validate_resource_claim_statuses(errors: &mut Errors, pod: &Value) {
     let entries = list(pod, &["spec", "resourceClaims"]).iter();
-    let known: HashSet<&str> = entries.map(|e| text(e, &["name"])).collect();
+    let claim_names: HashSet<&str> = entries.map(|e| text(e, &["name"])).collect();
     let mut seen = HashSet::new();
     for (i, status) in list(pod, &["status", "resourceClaimStatuses"])
         .iter()
@@ -109,7 +116,7 @@ pub(crate) fn validate_resource_claim_statuses(errors: &mut Errors, pod: &Value)
     {
         let at = Path::new("status").child("resourceClaimStatuses").index(i);
         let name = text(status, &["name"]);
-        if !known.contains(name) {
+        if !claim_names.contains(name) {
             let why = "must match the name of an entry in `spec.resourceClaims`";
             errors.push(Error::invalid(&at.child("name"), name, why));
         } else if !seen.insert(name) {
@@ -124,7 +131,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     #[test]
     fn entries_have_one_source_and_containers_refer_to_them() {
@@ -139,7 +146,7 @@ mod tests {
         let pod = json!({"spec": spec, "status": {"resourceClaimStatuses": statuses}});
         validate_resource_claim_statuses(&mut errors, &pod);
         assert_eq!(
-            fields(&errors),
+            error_paths(&errors),
             [
                 "spec.resourceClaims[1]",
                 "spec.resourceClaims[2].name",

@@ -10,10 +10,10 @@ use kontiki_api::resource_list::{self, ResourceField, ResourceList};
 use serde_json::{Map, Value, json};
 
 use crate::fields::get_field;
-use crate::validation::{Errors, NOT_NEGATIVE, add_invalid, not_supported};
+use crate::validation::{Errors, NOT_NEGATIVE_MESSAGE, add_invalid, not_supported_unsorted};
 
 /// Resource names that need no domain.
-const STANDARD: [&str; 20] = [
+const STANDARD_RESOURCES: [&str; 20] = [
     "cpu",
     "memory",
     "ephemeral-storage",
@@ -41,7 +41,7 @@ const HUGE_PAGES: &str = "hugepages-";
 
 /// Whether this is a known resource name without a domain.
 pub(crate) fn is_standard_resource(name: &str) -> bool {
-    STANDARD.contains(&name)
+    STANDARD_RESOURCES.contains(&name)
         || name.starts_with(HUGE_PAGES)
         || name.starts_with("requests.hugepages-")
 }
@@ -71,9 +71,9 @@ pub(crate) fn validate_quantity(
     let text = quantity_text(value);
     let q: Quantity = text.parse().ok()?;
     if q.is_negative() {
-        errors.push(Error::invalid(at, text.as_str(), NOT_NEGATIVE));
+        errors.push(Error::invalid(at, text.as_str(), NOT_NEGATIVE_MESSAGE));
     }
-    if is_integer(name) && !q.is_integer() {
+    if is_integer_resource(name) && !q.is_integer() {
         errors.push(Error::invalid(at, text.as_str(), "must be an integer"));
     }
     Some(q)
@@ -86,12 +86,12 @@ fn quantity_text(value: &Value) -> String {
 }
 
 /// Whether quantities of the resource have to be integers.
-fn is_integer(name: &str) -> bool {
-    is_extended(name) || name.starts_with(HUGE_PAGES)
+fn is_integer_resource(name: &str) -> bool {
+    is_extended_resource(name) || name.starts_with(HUGE_PAGES)
 }
 
 /// Whether a name is an extended resource, which has a domain other than `kubernetes.io`.
-pub(crate) fn is_extended(name: &str) -> bool {
+pub(crate) fn is_extended_resource(name: &str) -> bool {
     name.split_once('/')
         .is_some_and(|(domain, _)| domain != "kubernetes.io" && !domain.ends_with(".kubernetes.io"))
 }
@@ -126,7 +126,7 @@ pub(super) fn validate_pod_resources(
         let amounts = get_field(resources, part).and_then(Value::as_object);
         for name in amounts.into_iter().flatten().map(|(name, _)| name) {
             if !is_pod_level_resource(name) {
-                errors.push(not_supported(
+                errors.push(not_supported_unsorted(
                     &at.child(part).key(name),
                     name.as_str(),
                     &["cpu", "memory"],
@@ -142,7 +142,7 @@ pub(super) fn validate_pod_resources(
             quantity_text(value).parse::<Quantity>().ok()?,
         ))
     };
-    for (name, needed) in container_requests(spec) {
+    for (name, needed) in total_container_requests(spec) {
         if let Some((text, pod_amount)) = amount("requests", &name)
             && needed > pod_amount
         {
@@ -174,7 +174,7 @@ fn is_pod_level_resource(name: &str) -> bool {
 }
 
 /// The sum of the requests of all containers.
-pub(super) fn container_requests(spec: &Value) -> ResourceList {
+pub(super) fn total_container_requests(spec: &Value) -> ResourceList {
     let pod = json!({"spec": spec});
     resource_list::containers_total(&pod, ResourceField::Requests)
 }
@@ -231,7 +231,7 @@ fn validate_request_within_limit(
     request: &Value,
     limits: Option<&Map<String, Value>>,
 ) {
-    let must_equal_limit = is_integer(name);
+    let must_equal_limit = is_integer_resource(name);
     let Some(limit) = limits.and_then(|limit_text| limit_text.get(name)) else {
         if must_equal_limit {
             errors.push(Error::required(
@@ -298,7 +298,7 @@ mod tests {
         let mut errors = Errors::new();
         let spec = json!({"containers": [c, c]});
         validate_pod_resources(&mut errors, &Path::new("r"), &resources, &spec);
-        let fields = crate::testing::fields(&errors);
+        let fields = crate::testing::error_paths(&errors);
         assert_eq!(
             fields,
             [
@@ -312,10 +312,10 @@ mod tests {
 
     #[test]
     fn resize_policies_name_known_resources() {
-        let resize_errors = |all: Value, never| {
+        let resize_errors = |all: Value, never_restarts| {
             let mut e = Errors::new();
             let all = all.as_array().expect("a list").clone();
-            validate_resize_policy(&mut e, &Path::new("r"), &all, never);
+            validate_resize_policy(&mut e, &Path::new("r"), &all, never_restarts);
             e.len()
         };
         let cpu = |policy: &str| json!({"resourceName": "cpu", "restartPolicy": policy});

@@ -5,7 +5,7 @@ use kontiki_api::object::{list, text};
 use serde_json::Value;
 
 use crate::fields::get_field;
-use crate::validation::{Errors, not_supported};
+use crate::validation::{Errors, not_supported_unsorted};
 
 const POLICIES: [&str; 3] = ["Always", "Never", "OnFailure"];
 const ACTIONS: [&str; 2] = ["Restart", "RestartAllContainers"];
@@ -52,7 +52,7 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, container: &Value) {
 
 fn validate_one_of(errors: &mut Errors, at: &Path, value: &str, supported: &[&str]) {
     if !supported.contains(&value) {
-        errors.push(not_supported(at, value, supported));
+        errors.push(not_supported_unsorted(at, value, supported));
     }
 }
 
@@ -61,12 +61,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     fn error_fields(container: &Value) -> Vec<String> {
         let mut errors = Errors::new();
         validate(&mut errors, &Path::new("c"), container);
-        fields(&errors)
+        error_paths(&errors)
     }
 
     #[test]

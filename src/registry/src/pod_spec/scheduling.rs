@@ -8,9 +8,9 @@ use kontiki_api::object::{int, text};
 use serde_json::Value;
 
 use crate::fields::get_field;
-use crate::validation::{Errors, add_invalid, not_supported, validate_label_selector};
+use crate::validation::{Errors, add_invalid, not_supported_unsorted, validate_label_selector};
 
-pub(crate) const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
+pub(crate) const TAINT_EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
 pub(crate) fn validate_tolerations(errors: &mut Errors, at: &Path, tolerations: &[Value]) {
     for (i, toleration) in tolerations.iter().enumerate() {
@@ -40,14 +40,18 @@ pub(crate) fn validate_tolerations(errors: &mut Errors, at: &Path, tolerations: 
                 errors.push(Error::invalid(&at.child("operator"), value, why));
             }
             "Exists" => {}
-            other => errors.push(not_supported(
+            other => errors.push(not_supported_unsorted(
                 &at.child("operator"),
                 other,
                 &["Equal", "Exists"],
             )),
         }
-        if !effect.is_empty() && !EFFECTS.contains(&effect) {
-            errors.push(not_supported(&at.child("effect"), effect, &EFFECTS));
+        if !effect.is_empty() && !TAINT_EFFECTS.contains(&effect) {
+            errors.push(not_supported_unsorted(
+                &at.child("effect"),
+                effect,
+                &TAINT_EFFECTS,
+            ));
         }
     }
 }
@@ -147,7 +151,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     #[test]
     fn tolerations_match_their_operator() {
@@ -156,7 +160,7 @@ mod tests {
             {"key": "a", "operator": "Exists", "effect": "x"}, {"key": "a", "effect": "NoSchedule", "tolerationSeconds": 1}]);
         validate_tolerations(&mut e, &Path::new("t"), all.as_array().expect("a list"));
         assert_eq!(
-            fields(&e),
+            error_paths(&e),
             [
                 "t[0].operator",
                 "t[1].operator",
@@ -176,7 +180,7 @@ mod tests {
             &[c.clone(), c, json!({"maxSkew": 0})],
         );
         assert_eq!(
-            fields(&e),
+            error_paths(&e),
             [
                 "s[1].{topologyKey, whenUnsatisfiable}",
                 "s[2].maxSkew",

@@ -7,18 +7,20 @@ use kontiki_api::object::{get, is_true, list, text};
 use serde_json::Value;
 
 use crate::fields::get_field;
-use crate::validation::{Errors, invalid_formatted, not_supported, validate_local_descending_path};
+use crate::validation::{
+    Errors, invalid_with_go_value, not_supported_unsorted, validate_local_descending_path,
+};
 
 const ID_RANGE: &str = "must be between 0 and 2147483647, inclusive";
-const SECCOMP: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
+const PROFILE_TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
 
-fn is_id(n: i64) -> bool {
+fn is_valid_user_or_group_id(n: i64) -> bool {
     (0..=i64::from(i32::MAX)).contains(&n)
 }
 
 fn validate_id(errors: &mut Errors, at: &Path, v: &Value, key: &str) {
     if let Some(n) = v.get(key).and_then(Value::as_i64)
-        && !is_id(n)
+        && !is_valid_user_or_group_id(n)
     {
         errors.push(Error::invalid(&at.child(key), n, ID_RANGE));
     }
@@ -27,18 +29,18 @@ fn validate_id(errors: &mut Errors, at: &Path, v: &Value, key: &str) {
 pub(super) fn validate_pod_security_context(
     errors: &mut Errors,
     at: &Path,
-    sc: &Value,
+    context: &Value,
     spec: &Value,
 ) {
     for key in ["fsGroup", "runAsUser", "runAsGroup"] {
-        validate_id(errors, at, sc, key);
+        validate_id(errors, at, context, key);
     }
-    for (i, n) in list(sc, &["supplementalGroups"])
+    for (i, n) in list(context, &["supplementalGroups"])
         .iter()
         .filter_map(Value::as_i64)
         .enumerate()
     {
-        if !is_id(n) {
+        if !is_valid_user_or_group_id(n) {
             errors.push(Error::invalid(
                 &at.child("supplementalGroups").index(i),
                 n,
@@ -55,32 +57,32 @@ pub(super) fn validate_pod_security_context(
         ));
     }
     let mut seen = HashSet::new();
-    for (i, s) in list(sc, &["sysctls"]).iter().enumerate() {
+    for (i, s) in list(context, &["sysctls"]).iter().enumerate() {
         validate_sysctl(errors, &at.child("sysctls").index(i), s, &mut seen);
     }
-    let policy = text(sc, &["fsGroupChangePolicy"]);
+    let policy = text(context, &["fsGroupChangePolicy"]);
     if !policy.is_empty() && !["Always", "OnRootMismatch"].contains(&policy) {
-        errors.push(not_supported(
+        errors.push(not_supported_unsorted(
             &at.child("fsGroupChangePolicy"),
             policy,
             &["Always", "OnRootMismatch"],
         ));
     }
-    let policy = text(sc, &["supplementalGroupsPolicy"]);
+    let policy = text(context, &["supplementalGroupsPolicy"]);
     if !matches!(policy, "" | "Merge" | "Strict") {
         let at = at.child("supplementalGroupsPolicy");
-        errors.push(not_supported(&at, policy, &["Merge", "Strict"]));
+        errors.push(not_supported_unsorted(&at, policy, &["Merge", "Strict"]));
     }
-    validate_profiles(errors, at, sc);
+    validate_profiles(errors, at, context);
 }
 
 fn validate_sysctl<'a>(errors: &mut Errors, at: &Path, s: &'a Value, seen: &mut HashSet<&'a str>) {
     let name = text(s, &["name"]);
     let segment = |s: &str| {
-        let edge =
+        let is_alphanumeric =
             |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
-        edge(s.chars().next())
-            && edge(s.chars().next_back())
+        is_alphanumeric(s.chars().next())
+            && is_alphanumeric(s.chars().next_back())
             && s.bytes()
                 .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-' || c == b'_')
     };
@@ -95,9 +97,9 @@ fn validate_sysctl<'a>(errors: &mut Errors, at: &Path, s: &'a Value, seen: &mut 
 }
 
 /// Validates seccomp and AppArmor profiles.
-fn validate_profiles(errors: &mut Errors, at: &Path, sc: &Value) {
+fn validate_profiles(errors: &mut Errors, at: &Path, context: &Value) {
     for key in ["seccompProfile", "appArmorProfile"] {
-        let Some(p) = get_field(sc, key) else {
+        let Some(p) = get_field(context, key) else {
             continue;
         };
         let at = at.child(key);
@@ -125,8 +127,8 @@ fn validate_profiles(errors: &mut Errors, at: &Path, sc: &Value) {
                     why,
                 ));
             }
-            k if !SECCOMP.contains(&k) => {
-                errors.push(not_supported(&at.child("type"), k, &SECCOMP));
+            k if !PROFILE_TYPES.contains(&k) => {
+                errors.push(not_supported_unsorted(&at.child("type"), k, &PROFILE_TYPES));
             }
             _ => {}
         }
@@ -136,14 +138,14 @@ fn validate_profiles(errors: &mut Errors, at: &Path, sc: &Value) {
 pub(super) fn validate_security_context(
     errors: &mut Errors,
     at: &Path,
-    sc: &Value,
+    context: &Value,
     host_users: Option<bool>,
 ) {
-    validate_id(errors, at, sc, "runAsUser");
-    validate_id(errors, at, sc, "runAsGroup");
-    let mount = text(sc, &["procMount"]);
+    validate_id(errors, at, context, "runAsUser");
+    validate_id(errors, at, context, "runAsGroup");
+    let mount = text(context, &["procMount"]);
     if !mount.is_empty() && !["Default", "Unmasked"].contains(&mount) {
-        errors.push(not_supported(
+        errors.push(not_supported_unsorted(
             &at.child("procMount"),
             mount,
             &["Default", "Unmasked"],
@@ -153,27 +155,27 @@ pub(super) fn validate_security_context(
         let why = "`hostUsers` must be false to use `Unmasked`";
         errors.push(Error::invalid(&at.child("procMount"), mount, why));
     }
-    validate_profiles(errors, at, sc);
-    if sc.get("allowPrivilegeEscalation") != Some(&Value::Bool(false)) {
+    validate_profiles(errors, at, context);
+    if context.get("allowPrivilegeEscalation") != Some(&Value::Bool(false)) {
         return;
     }
-    if is_true(sc, &["privileged"]) {
+    if is_true(context, &["privileged"]) {
         let why = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
-        errors.push(invalid_formatted(at, go_struct_text(sc), why));
+        errors.push(invalid_with_go_value(at, go_struct_text(context), why));
     }
     // Upstream accepts the usual spelling `SYS_ADMIN`, and manifests rely on that.
-    if list(sc, &["capabilities", "add"])
+    if list(context, &["capabilities", "add"])
         .iter()
         .any(|c| c == "CAP_SYS_ADMIN")
     {
         let why =
             "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
-        errors.push(invalid_formatted(at, go_struct_text(sc), why));
+        errors.push(invalid_with_go_value(at, go_struct_text(context), why));
     }
 }
 
 /// A security context as upstream prints its Go struct in errors, with every field.
-fn go_struct_text(sc: &Value) -> String {
+fn go_struct_text(context: &Value) -> String {
     const FIELDS: [(&str, &str); 12] = [
         ("Capabilities", "capabilities"),
         ("Privileged", "privileged"),
@@ -190,11 +192,11 @@ fn go_struct_text(sc: &Value) -> String {
     ];
     let field = |(go, json): (&str, &str)| {
         let value = match json {
-            "capabilities" if sc.get(json).is_some() => {
-                let part = |k| get(sc, &[json, k]).unwrap_or(&Value::Null);
+            "capabilities" if context.get(json).is_some() => {
+                let part = |k| get(context, &[json, k]).unwrap_or(&Value::Null);
                 format!("{{\"Add\":{},\"Drop\":{}}}", part("add"), part("drop"))
             }
-            _ => sc.get(json).unwrap_or(&Value::Null).to_string(),
+            _ => context.get(json).unwrap_or(&Value::Null).to_string(),
         };
         format!("\"{go}\":{value}")
     };
@@ -206,7 +208,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     #[test]
     fn privileged_containers_allow_privilege_escalation() {
@@ -217,7 +219,7 @@ mod tests {
             &json!({"privileged": true, "allowPrivilegeEscalation": false}),
             None,
         );
-        assert_eq!(fields(&e), ["sc"]);
+        assert_eq!(error_paths(&e), ["sc"]);
         assert!(
             e[0].value
                 .as_ref()
@@ -231,11 +233,11 @@ mod tests {
     #[test]
     fn ids_and_profiles_are_validated() {
         let mut e = Errors::new();
-        let sc = json!({"runAsUser": -1, "supplementalGroups": [1, -2], "seccompProfile": {"type": "Localhost"},
+        let context = json!({"runAsUser": -1, "supplementalGroups": [1, -2], "seccompProfile": {"type": "Localhost"},
             "sysctls": [{"name": "net.core.somaxconn"}, {"name": "A"}]});
-        validate_pod_security_context(&mut e, &Path::new("sc"), &sc, &json!({}));
+        validate_pod_security_context(&mut e, &Path::new("sc"), &context, &json!({}));
         assert_eq!(
-            fields(&e),
+            error_paths(&e),
             [
                 "sc.runAsUser",
                 "sc.supplementalGroups[1]",
@@ -260,6 +262,6 @@ mod tests {
         let context = json!({"sysctls": [{"name": "kernel.msgmax"}, {"name": "kernel.sem"}, {"name": "kernel.msgmax"}]});
         let mut errors = Errors::new();
         validate_pod_security_context(&mut errors, &Path::new("sc"), &context, &json!({}));
-        assert_eq!(fields(&errors), ["sc.sysctls[2].name"]);
+        assert_eq!(error_paths(&errors), ["sc.sysctls[2].name"]);
     }
 }

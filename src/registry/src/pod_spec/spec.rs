@@ -11,8 +11,8 @@ use super::annotations::validate_annotations;
 use super::{containers, resources, scheduling, security, volumes};
 use crate::fields::get_field;
 use crate::validation::{
-    Errors, add_invalid, not_supported, validate_ip, validate_labels, validate_non_negative,
-    validate_template_metadata,
+    Errors, add_invalid, not_supported_unsorted, validate_ip, validate_labels,
+    validate_non_negative, validate_template_metadata,
 };
 
 const NAMESERVERS_MAX: usize = 3;
@@ -28,7 +28,7 @@ pub(crate) struct PodTemplateRules<'a> {
     pub(crate) restart_policies: &'a [&'a str],
 }
 
-const ANY_RESTART: [&str; 3] = ["Always", "OnFailure", "Never"];
+const RESTART_POLICIES: [&str; 3] = ["Always", "OnFailure", "Never"];
 
 pub(crate) fn validate_pod_template(
     errors: &mut Errors,
@@ -50,10 +50,10 @@ pub(crate) fn validate_pod_template(
     }
     let policy = text(spec, &["restartPolicy"]);
     if !rules.restart_policies.is_empty()
-        && ANY_RESTART.contains(&policy)
+        && RESTART_POLICIES.contains(&policy)
         && !rules.restart_policies.contains(&policy)
     {
-        errors.push(not_supported(
+        errors.push(not_supported_unsorted(
             &at.child("restartPolicy"),
             policy,
             rules.restart_policies,
@@ -63,7 +63,14 @@ pub(crate) fn validate_pod_template(
 
 pub(crate) fn validate_pod_spec(errors: &mut Errors, at: &Path, spec: &Value) {
     let volumes = volumes::validate_volumes(errors, &at.child("volumes"), list(spec, &["volumes"]));
-    containers::validate_containers(errors, at, &containers::PodContext { spec, volumes });
+    containers::validate_containers(
+        errors,
+        at,
+        &containers::PodContext {
+            spec,
+            volume_names: volumes,
+        },
+    );
     if let Some(r) = get_field(spec, "resources") {
         resources::validate_pod_resources(errors, &at.child("resources"), r, spec);
     }
@@ -125,18 +132,22 @@ fn validate_policies(errors: &mut Errors, at: &Path, spec: &Value) {
     let restart = text(spec, &["restartPolicy"]);
     if restart.is_empty() {
         errors.push(Error::required(&at.child("restartPolicy"), ""));
-    } else if !ANY_RESTART.contains(&restart) {
-        errors.push(not_supported(
+    } else if !RESTART_POLICIES.contains(&restart) {
+        errors.push(not_supported_unsorted(
             &at.child("restartPolicy"),
             restart,
-            &ANY_RESTART,
+            &RESTART_POLICIES,
         ));
     }
     let supported = ["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"];
     match text(spec, &["dnsPolicy"]) {
         "" => errors.push(Error::required(&at.child("dnsPolicy"), "")),
         p if !supported.contains(&p) => {
-            errors.push(not_supported(&at.child("dnsPolicy"), p, &supported));
+            errors.push(not_supported_unsorted(
+                &at.child("dnsPolicy"),
+                p,
+                &supported,
+            ));
         }
         _ => {}
     }
@@ -147,7 +158,7 @@ fn validate_policies(errors: &mut Errors, at: &Path, spec: &Value) {
                 "cannot be empty",
             )),
             "linux" | "windows" => {}
-            other => errors.push(not_supported(
+            other => errors.push(not_supported_unsorted(
                 &at.child("os").child("name"),
                 other,
                 &["linux", "windows"],
@@ -294,14 +305,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     fn error_fields(mut spec: Value) -> Vec<String> {
         spec["containers"] = json!([{"name": "c", "image": "i"}]);
         super::super::default_pod_spec(&mut spec);
         let mut e = Errors::new();
         validate_pod_spec(&mut e, &Path::new("spec"), &spec);
-        fields(&e)
+        error_paths(&e)
     }
 
     #[test]
@@ -362,6 +373,6 @@ mod tests {
                 restart_policies: &["Always"],
             },
         );
-        assert_eq!(fields(&e), ["t.spec.restartPolicy"]);
+        assert_eq!(error_paths(&e), ["t.spec.restartPolicy"]);
     }
 }

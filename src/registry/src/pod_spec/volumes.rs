@@ -13,7 +13,8 @@ use serde_json::Value;
 use super::env::{validate_field_ref, validate_resource_field_ref};
 use crate::fields::get_field;
 use crate::validation::{
-    Errors, add_invalid, not_supported, validate_local_descending_path, validate_path_no_backsteps,
+    Errors, add_invalid, not_supported_unsorted, validate_local_descending_path,
+    validate_path_no_backsteps,
 };
 
 /// The volume sources in upstream's order of validation.
@@ -67,7 +68,7 @@ const DOWNWARD_API_FIELDS: [&str; 5] = [
     "metadata.namespace",
     "metadata.uid",
 ];
-const MODE_RANGE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
+const MODE_RANGE_MESSAGE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
 
 /// Validates the volumes of a pod, and returns the names of the valid ones, which mounts may refer to.
 pub(super) fn validate_volumes<'a>(
@@ -150,7 +151,7 @@ fn validate_volume_source(errors: &mut Errors, at: &Path, key: &str, source: &Va
         }
         "iscsi" => validate_iscsi(errors, at, source),
         "downwardAPI" => {
-            validate_mode(errors, at, source, "defaultMode");
+            validate_file_mode(errors, at, source, "defaultMode");
             validate_downward_api(errors, &at.child("items"), list(source, &["items"]));
         }
         "projected" => projected::validate(errors, at, source),
@@ -169,7 +170,11 @@ pub(crate) fn validate_host_path(errors: &mut Errors, at: &Path, source: &Value)
     validate_path_no_backsteps(errors, &at.child("path"), path);
     let kind = text(source, &["type"]);
     if !HOST_PATH_TYPES.contains(&kind) {
-        errors.push(not_supported(&at.child("type"), kind, &HOST_PATH_TYPES));
+        errors.push(not_supported_unsorted(
+            &at.child("type"),
+            kind,
+            &HOST_PATH_TYPES,
+        ));
     }
 }
 
@@ -197,24 +202,24 @@ fn validate_iscsi(errors: &mut Errors, at: &Path, source: &Value) {
     }
 }
 
-fn validate_mode(errors: &mut Errors, at: &Path, source: &Value, key: &str) {
+fn validate_file_mode(errors: &mut Errors, at: &Path, source: &Value, key: &str) {
     if let Some(n) = int(source, &[key])
         && !(0..=0o777).contains(&n)
     {
-        errors.push(Error::invalid(&at.child(key), n, MODE_RANGE));
+        errors.push(Error::invalid(&at.child(key), n, MODE_RANGE_MESSAGE));
     }
 }
 
 /// Validates the mapping of keys of a ConfigMap or Secret to files.
 fn validate_key_to_path(errors: &mut Errors, at: &Path, source: &Value) {
-    validate_mode(errors, at, source, "defaultMode");
+    validate_file_mode(errors, at, source, "defaultMode");
     for (i, item) in list(source, &["items"]).iter().enumerate() {
         let at = at.child("items").index(i);
         if text(item, &["key"]).is_empty() {
             errors.push(Error::required(&at.child("key"), ""));
         }
         validate_file_path(errors, &at, item);
-        validate_mode(errors, &at, item, "mode");
+        validate_file_mode(errors, &at, item, "mode");
     }
 }
 
@@ -260,7 +265,7 @@ fn validate_downward_api(errors: &mut Errors, at: &Path, items: &[Value]) {
                 "one of fieldRef and resourceFieldRef is required",
             )),
         }
-        validate_mode(errors, &at, item, "mode");
+        validate_file_mode(errors, &at, item, "mode");
     }
 }
 
@@ -269,12 +274,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     fn error_fields(volumes: Value) -> Vec<String> {
         let mut e = Errors::new();
         validate_volumes(&mut e, &Path::new("v"), volumes.as_array().expect("a list"));
-        fields(&e)
+        error_paths(&e)
     }
 
     #[test]
@@ -283,7 +288,7 @@ mod tests {
         let mut e = Errors::new();
         let names = validate_volumes(&mut e, &Path::new("v"), volumes.as_array().expect("a list"));
         assert_eq!(names, HashSet::from(["a"]));
-        assert_eq!(fields(&e), ["v[1].hostPath"]);
+        assert_eq!(error_paths(&e), ["v[1].hostPath"]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use kontiki_api::object::{get, int, list, name, text};
 use kontiki_api::{Quantity, names};
 use serde_json::Value;
 
-use crate::node_labels::{deprecation, term_warnings};
+use crate::node_labels::{deprecated_label_warnings, node_label_deprecation};
 
 mod ports;
 
@@ -15,10 +15,10 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const NO_SELECTOR: &str = "a null labelSelector results in matching no pod";
 const DNS_LABEL: &str = "which can result in surprising behavior; a DNS label is recommended";
-const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+const CONTAINER_LIST_FIELDS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// Annotations without an effect.
-const ANNOTATIONS: [(&str, &str); 3] = [
+const NON_FUNCTIONAL_ANNOTATIONS: [(&str, &str); 3] = [
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
         "non-functional in v1.16+; use the \"priorityClassName\" field instead",
@@ -34,7 +34,7 @@ const ANNOTATIONS: [(&str, &str); 3] = [
 ];
 
 /// Types of volumes that no kubelet mounts any more.
-const VOLUMES: [(&str, &str); 9] = [
+const REMOVED_VOLUME_TYPES: [(&str, &str); 9] = [
     (
         "photonPersistentDisk",
         "deprecated in v1.11, non-functional in v1.16+",
@@ -54,14 +54,16 @@ const VOLUMES: [(&str, &str); 9] = [
 
 /// The reason why a volume type is no longer supported; empty if it is supported.
 pub(crate) fn volume_type_removal_reason(kind: &str) -> &'static str {
-    let found = VOLUMES.iter().find(|(removed, _)| *removed == kind);
+    let found = REMOVED_VOLUME_TYPES
+        .iter()
+        .find(|(removed, _)| *removed == kind);
     found.map_or("", |(_, why)| why)
 }
 
 /// The warnings for a new pod.
 pub(crate) fn pod_warnings(pod: &Value) -> Vec<String> {
     let mut out = name_warnings(pod, "the Pod's hostname");
-    out.extend(warnings(&Path::root(), pod));
+    out.extend(spec_and_annotation_warnings(&Path::root(), pod));
     out
 }
 
@@ -73,11 +75,15 @@ pub(crate) fn template_warnings(at: &[&str], new: &Value, old: Option<&Value>) -
         return Vec::new();
     };
     let path = at.iter().fold(Path::root(), |path, key| path.child(key));
-    warnings(&path, template)
+    spec_and_annotation_warnings(&path, template)
 }
 
 /// Like [`template_warnings`], and also warns about the workload's name, which is the prefix of its pods' names.
-pub(crate) fn workload_warnings(at: &[&str], new: &Value, old: Option<&Value>) -> Vec<String> {
+pub(crate) fn template_and_name_warnings(
+    at: &[&str],
+    new: &Value,
+    old: Option<&Value>,
+) -> Vec<String> {
     let mut out = match old {
         None => name_warnings(new, "Pod names and hostnames"),
         Some(_) => Vec::new(),
@@ -94,16 +100,16 @@ fn name_warnings(object: &Value, used_in: &str) -> Vec<String> {
     warning.into_iter().collect()
 }
 
-fn warnings(at: &Path, pod: &Value) -> Vec<String> {
+fn spec_and_annotation_warnings(at: &Path, pod: &Value) -> Vec<String> {
     let mut out = Vec::new();
     let spec = pod.get("spec").unwrap_or(&Value::Null);
     let path = at.child("spec");
     let selector = get(spec, &["nodeSelector"]).and_then(Value::as_object);
     for key in selector.into_iter().flat_map(|s| s.keys()) {
         let at = path.child("nodeSelector").key(key);
-        out.extend(deprecation(key).map(|why| format!("{}: {why}", at.as_str())));
+        out.extend(node_label_deprecation(key).map(|why| format!("{}: {why}", at.as_str())));
     }
-    affinity(&mut out, &path.child("affinity"), spec);
+    add_affinity_warnings(&mut out, &path.child("affinity"), spec);
     for (i, constraint) in list(spec, &["topologySpreadConstraints"])
         .iter()
         .enumerate()
@@ -111,7 +117,9 @@ fn warnings(at: &Path, pod: &Value) -> Vec<String> {
         let at = path.child("topologySpreadConstraints").index(i);
         let key = text(constraint, &["topologyKey"]);
         let key_at = at.child("topologyKey");
-        out.extend(deprecation(key).map(|why| format!("{}: {key} is {why}", key_at.as_str())));
+        out.extend(
+            node_label_deprecation(key).map(|why| format!("{}: {key} is {why}", key_at.as_str())),
+        );
         if is_missing(constraint, "labelSelector") {
             out.push(format!(
                 "{}: {NO_SELECTOR}",
@@ -119,21 +127,24 @@ fn warnings(at: &Path, pod: &Value) -> Vec<String> {
             ));
         }
     }
-    annotations(&mut out, &at.child("metadata").child("annotations"), pod);
+    add_annotation_warnings(&mut out, &at.child("metadata").child("annotations"), pod);
     for (i, volume) in list(spec, &["volumes"]).iter().enumerate() {
         let at = path.child("volumes").index(i);
-        for (kind, why) in VOLUMES.iter().filter(|(kind, _)| !is_missing(volume, kind)) {
+        for (kind, why) in REMOVED_VOLUME_TYPES
+            .iter()
+            .filter(|(kind, _)| !is_missing(volume, kind))
+        {
             out.push(format!("{}: {why}", at.child(kind).as_str()));
         }
     }
-    duplicates(
+    add_duplicate_warnings(
         &mut out,
         &path.child("hostAliases"),
         spec,
         "hostAliases",
         "ip",
     );
-    duplicates(
+    add_duplicate_warnings(
         &mut out,
         &path.child("imagePullSecrets"),
         spec,
@@ -148,16 +159,16 @@ fn warnings(at: &Path, pod: &Value) -> Vec<String> {
     }
     let bytes = ["memory", "ephemeral-storage"];
     let overhead = path.child("overhead");
-    warn_of_fractional_bytes(&mut out, &overhead, spec.get("overhead"), &bytes);
-    for key in CONTAINERS {
+    add_fractional_byte_warnings(&mut out, &overhead, spec.get("overhead"), &bytes);
+    for key in CONTAINER_LIST_FIELDS {
         for (i, c) in list(spec, &[key]).iter().enumerate() {
             let at = path.child(key).index(i);
             for side in ["limits", "requests"] {
                 let amounts = get(c, &["resources", side]);
                 let at = at.child("resources").child(side);
-                warn_of_fractional_bytes(&mut out, &at, amounts, &bytes);
+                add_fractional_byte_warnings(&mut out, &at, amounts, &bytes);
             }
-            variables(&mut out, &at.child("env"), list(c, &["env"]));
+            add_env_warnings(&mut out, &at.child("env"), list(c, &["env"]));
         }
     }
     ports::add_warnings(&mut out, &path, spec);
@@ -173,12 +184,12 @@ fn is_missing(v: &Value, key: &str) -> bool {
     v.get(key).is_none_or(Value::is_null)
 }
 
-fn affinity(out: &mut Vec<String>, at: &Path, spec: &Value) {
+fn add_affinity_warnings(out: &mut Vec<String>, at: &Path, spec: &Value) {
     let node_terms = |key: &[&str]| list(spec, &[&["affinity", "nodeAffinity"], key].concat());
     let path = at.child("nodeAffinity");
     let terms = node_terms(&[REQUIRED, "nodeSelectorTerms"]);
     let required = path.child(REQUIRED).child("nodeSelectorTerms");
-    out.extend(term_warnings(&required, terms));
+    out.extend(deprecated_label_warnings(&required, terms));
     for (i, term) in node_terms(&[PREFERRED]).iter().enumerate() {
         for (j, e) in list(term, &["preference", "matchExpressions"])
             .iter()
@@ -187,7 +198,9 @@ fn affinity(out: &mut Vec<String>, at: &Path, spec: &Value) {
             let key = text(e, &["key"]);
             let at = path.child(PREFERRED).index(i).child("preference");
             let at = at.child("matchExpressions").index(j).child("key");
-            out.extend(deprecation(key).map(|why| format!("{}: {key} is {why}", at.as_str())));
+            out.extend(
+                node_label_deprecation(key).map(|why| format!("{}: {key} is {why}", at.as_str())),
+            );
         }
     }
     for kind in ["podAffinity", "podAntiAffinity"] {
@@ -209,11 +222,14 @@ fn affinity(out: &mut Vec<String>, at: &Path, spec: &Value) {
     }
 }
 
-fn annotations(out: &mut Vec<String>, at: &Path, pod: &Value) {
+fn add_annotation_warnings(out: &mut Vec<String>, at: &Path, pod: &Value) {
     const SECCOMP: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
     let has_annotation = |key: &str| get(pod, &["metadata", "annotations", key]).is_some();
     let mut add = |key: &str, why: &str| out.push(format!("{}: {why}", at.key(key).as_str()));
-    for (key, why) in ANNOTATIONS.iter().filter(|(key, _)| has_annotation(key)) {
+    for (key, why) in NON_FUNCTIONAL_ANNOTATIONS
+        .iter()
+        .filter(|(key, _)| has_annotation(key))
+    {
         add(key, why);
     }
     let has_profile =
@@ -222,7 +238,9 @@ fn annotations(out: &mut Vec<String>, at: &Path, pod: &Value) {
     if has_annotation(pod_annotation) && !pod.get("spec").is_some_and(has_profile) {
         add(pod_annotation, SECCOMP);
     }
-    let containers = CONTAINERS.iter().flat_map(|key| list(pod, &["spec", key]));
+    let containers = CONTAINER_LIST_FIELDS
+        .iter()
+        .flat_map(|key| list(pod, &["spec", key]));
     for c in containers.filter(|c| !has_profile(c)) {
         let key = format!(
             "container.seccomp.security.alpha.kubernetes.io/{}",
@@ -235,7 +253,7 @@ fn annotations(out: &mut Vec<String>, at: &Path, pod: &Value) {
 }
 
 /// Adds a warning for each list item that has the same value for `key` as an earlier item.
-fn duplicates(out: &mut Vec<String>, at: &Path, spec: &Value, items: &str, key: &str) {
+fn add_duplicate_warnings(out: &mut Vec<String>, at: &Path, spec: &Value, items: &str, key: &str) {
     let mut seen = HashSet::new();
     for (i, item) in list(spec, &[items]).iter().enumerate() {
         let value = text(item, &[key]);
@@ -249,7 +267,7 @@ fn duplicates(out: &mut Vec<String>, at: &Path, spec: &Value, items: &str, key: 
 }
 
 /// Adds a warning for each of these byte quantities that is not a whole number.
-pub(crate) fn warn_of_fractional_bytes(
+pub(crate) fn add_fractional_byte_warnings(
     out: &mut Vec<String>,
     at: &Path,
     amounts: Option<&Value>,
@@ -268,7 +286,7 @@ pub(crate) fn warn_of_fractional_bytes(
 }
 
 /// Adds a warning for each environment variable that overrides an earlier definition without referring to it.
-fn variables(out: &mut Vec<String>, at: &Path, env: &[Value]) {
+fn add_env_warnings(out: &mut Vec<String>, at: &Path, env: &[Value]) {
     let mut seen = HashSet::new();
     for (i, variable) in env.iter().enumerate() {
         let name = text(variable, &["name"]);
@@ -323,13 +341,14 @@ mod tests {
     }
 
     #[test]
-    fn templates_have_warnings_while_they_change() {
+    fn templates_have_warnings_only_on_creation_and_spec_changes() {
         let deployment = |generation: i64| {
             let template = json!({"spec": {"nodeSelector": {"beta.kubernetes.io/os": "linux"}}});
             json!({"metadata": {"name": "d", "generation": generation}, "spec": {"template": template}})
         };
-        let warnings_of =
-            |old: Option<&Value>| workload_warnings(&["spec", "template"], &deployment(2), old);
+        let warnings_of = |old: Option<&Value>| {
+            template_and_name_warnings(&["spec", "template"], &deployment(2), old)
+        };
         let warning = "spec.template.spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use \"kubernetes.io/os\" instead";
         assert_eq!(warnings_of(None), [warning]);
         assert_eq!(warnings_of(Some(&deployment(1))), [warning]);

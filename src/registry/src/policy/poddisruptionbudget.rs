@@ -5,11 +5,11 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, map_mut, text};
 use serde_json::{Value, json};
 
-use crate::fields::{get_field, restore};
-use crate::printers::{AGE, Column, NAME, number, row_with_name_and_age, string};
+use crate::fields::{get_field, restore_field};
+use crate::printers::{AGE, Column, NAME, integer_cell, row_with_name_and_age, string_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{
-    Errors, invalid_formatted, validate_at_most_100_percent, validate_int_or_percent,
+    Errors, invalid_with_go_value, validate_at_most_100_percent, validate_int_or_percent,
     validate_label_selector,
 };
 use crate::workload::validate_status_counts;
@@ -18,22 +18,22 @@ pub(crate) struct PodDisruptionBudget;
 
 static COLUMNS: [Column; 5] = [
     NAME,
-    string(
+    string_column(
         "Min Available",
         "The minimum number of pods that must be available.",
     ),
-    string(
+    string_column(
         "Max Unavailable",
         "The maximum number of pods that may be unavailable.",
     ),
-    crate::printers::integer(
+    crate::printers::integer_column(
         "Allowed Disruptions",
         "Calculated number of pods that may be disrupted at this time.",
     ),
     AGE,
 ];
 
-const COUNTS: [&str; 4] = [
+const STATUS_COUNTS: [&str; 4] = [
     "currentHealthy",
     "desiredHealthy",
     "disruptionsAllowed",
@@ -47,7 +47,7 @@ impl Strategy for PodDisruptionBudget {
             short_names: &["pdb"],
             has_generation: true,
             allow_unconditional_update: false,
-            metadata_validation_passes_on_update: 2,
+            upstream_metadata_error_repeats: 2,
             ..KindOptions::default()
         }
     }
@@ -58,7 +58,7 @@ impl Strategy for PodDisruptionBudget {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        let status: Value = COUNTS
+        let status: Value = STATUS_COUNTS
             .iter()
             .map(|k| ((*k).to_owned(), Value::from(0)))
             .collect();
@@ -83,7 +83,7 @@ impl Strategy for PodDisruptionBudget {
             let go_json = format!(
                 "{{\"MinAvailable\":{min},\"Selector\":{selector},\"MaxUnavailable\":{max},\"UnhealthyPodEvictionPolicy\":{policy}}}"
             );
-            errors.push(invalid_formatted(
+            errors.push(invalid_with_go_value(
                 &at,
                 go_json,
                 "minAvailable and maxUnavailable cannot be both set",
@@ -108,7 +108,7 @@ impl Strategy for PodDisruptionBudget {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
@@ -120,7 +120,7 @@ impl Strategy for PodDisruptionBudget {
         validate_status_counts(
             &mut errors,
             new.get("status").unwrap_or(&json!({})),
-            &COUNTS,
+            &STATUS_COUNTS,
             &[],
         );
         errors
@@ -136,7 +136,7 @@ impl Strategy for PodDisruptionBudget {
             Some(Value::Number(n)) => n.to_string().into(),
             _ => "N/A".into(),
         };
-        let allowed = number(object, &["status", "disruptionsAllowed"]);
+        let allowed = integer_cell(object, &["status", "disruptionsAllowed"]);
         row_with_name_and_age(
             object,
             now,
@@ -148,12 +148,12 @@ impl Strategy for PodDisruptionBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn min_available_and_max_unavailable_exclude_each_other() {
         let error_fields =
-            |spec: Value| fields(&PodDisruptionBudget.validate(&cx(), &json!({"spec": spec})));
+            |spec: Value| error_paths(&PodDisruptionBudget.validate(&cx(), &json!({"spec": spec})));
         assert!(error_fields(json!({"minAvailable": "50%"})).is_empty());
         assert_eq!(
             error_fields(json!({"minAvailable": "150%"})),

@@ -18,7 +18,7 @@ impl Strategy for Role {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_create_on_update: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -93,12 +93,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn rules_need_verbs_and_resources() {
         let error_fields = |namespaced, r: Value| {
-            fields(&Role { namespaced }.validate(&cx(), &json!({"rules": [r]})))
+            error_paths(&Role { namespaced }.validate(&cx(), &json!({"rules": [r]})))
         };
         assert!(
             error_fields(

@@ -7,9 +7,9 @@ use kontiki_api::object::{list, name, text};
 use serde_json::Value;
 
 use crate::fields::{default_text, items_mut, object_mut, semantically_equal};
-use crate::printers::{AGE, Column, NAME, age, string, wide};
+use crate::printers::{AGE, Column, NAME, age, string_column, wide_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, invalid_formatted, not_supported};
+use crate::validation::{Errors, invalid_with_go_value, not_supported_unsorted};
 
 pub(crate) struct RoleBinding {
     /// True for RoleBindings, false for ClusterRoleBindings.
@@ -18,26 +18,26 @@ pub(crate) struct RoleBinding {
 
 static COLUMNS: [Column; 6] = [
     NAME,
-    string(
+    string_column(
         "Role",
         "RoleRef can reference a Role in the current namespace or a ClusterRole in the global namespace. If the RoleRef cannot be resolved, the Authorizer must return an error.",
     ),
     AGE,
-    wide("Users", "Users in the roleBinding"),
-    wide("Groups", "Groups in the roleBinding"),
-    wide("ServiceAccounts", "ServiceAccounts in the roleBinding"),
+    wide_column("Users", "Users in the roleBinding"),
+    wide_column("Groups", "Groups in the roleBinding"),
+    wide_column("ServiceAccounts", "ServiceAccounts in the roleBinding"),
 ];
 
 static CLUSTER_COLUMNS: [Column; 6] = [
     NAME,
-    string(
+    string_column(
         "Role",
         "RoleRef can only reference a ClusterRole in the global namespace. If the RoleRef cannot be resolved, the Authorizer must return an error.",
     ),
     AGE,
-    wide("Users", "Users in the clusterRoleBinding"),
-    wide("Groups", "Groups in the clusterRoleBinding"),
-    wide(
+    wide_column("Users", "Users in the clusterRoleBinding"),
+    wide_column("Groups", "Groups in the clusterRoleBinding"),
+    wide_column(
         "ServiceAccounts",
         "ServiceAccounts in the clusterRoleBinding",
     ),
@@ -50,7 +50,7 @@ impl Strategy for RoleBinding {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_create_on_update: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -76,7 +76,11 @@ impl Strategy for RoleBinding {
         let role = object.get("roleRef").unwrap_or(&Value::Null);
         let group = text(role, &["apiGroup"]);
         if group != GROUP {
-            errors.push(not_supported(&at.child("apiGroup"), group, &[GROUP]));
+            errors.push(not_supported_unsorted(
+                &at.child("apiGroup"),
+                group,
+                &[GROUP],
+            ));
         }
         let kinds: &[&str] = if self.namespaced {
             &["Role", "ClusterRole"]
@@ -85,7 +89,7 @@ impl Strategy for RoleBinding {
         };
         let kind = text(role, &["kind"]);
         if !kinds.contains(&kind) {
-            errors.push(not_supported(&at.child("kind"), kind, kinds));
+            errors.push(not_supported_unsorted(&at.child("kind"), kind, kinds));
         }
         match text(role, &["name"]) {
             "" => errors.push(Error::required(&at.child("name"), "")),
@@ -116,7 +120,7 @@ impl Strategy for RoleBinding {
                 part("kind"),
                 part("name")
             );
-            errors.push(invalid_formatted(
+            errors.push(invalid_with_go_value(
                 &Path::new("roleRef"),
                 go_json,
                 "cannot change roleRef",
@@ -176,7 +180,7 @@ fn validate_subject(errors: &mut Errors, at: &Path, subject: &Value, namespaced:
                 );
             }
             if !group.is_empty() {
-                errors.push(not_supported(&at.child("apiGroup"), group, &[""]));
+                errors.push(not_supported_unsorted(&at.child("apiGroup"), group, &[""]));
             }
             // A ServiceAccount without a namespace is in the namespace of the binding.
             if !namespaced && text(subject, &["namespace"]).is_empty() {
@@ -185,10 +189,14 @@ fn validate_subject(errors: &mut Errors, at: &Path, subject: &Value, namespaced:
         }
         "User" | "Group" => {
             if group != GROUP {
-                errors.push(not_supported(&at.child("apiGroup"), group, &[GROUP]));
+                errors.push(not_supported_unsorted(
+                    &at.child("apiGroup"),
+                    group,
+                    &[GROUP],
+                ));
             }
         }
-        other => errors.push(not_supported(
+        other => errors.push(not_supported_unsorted(
             &at.child("kind"),
             other,
             &["ServiceAccount", "User", "Group"],
@@ -201,7 +209,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     const BINDING: RoleBinding = RoleBinding { namespaced: true };
 
@@ -211,11 +219,13 @@ mod tests {
             {"kind": "User", "name": "u"}, {"kind": "ServiceAccount", "name": "s"}]});
         let o = defaulted(&BINDING, o);
         assert_eq!(
-            fields(&BINDING.validate(&cx(), &o)),
+            error_paths(&BINDING.validate(&cx(), &o)),
             ["roleRef.kind", "roleRef.name", "subjects[0].kind"]
         );
         let cluster = RoleBinding { namespaced: false };
-        assert!(fields(&cluster.validate(&cx(), &o)).contains(&"subjects[2].namespace".to_owned()));
+        assert!(
+            error_paths(&cluster.validate(&cx(), &o)).contains(&"subjects[2].namespace".to_owned())
+        );
     }
 
     #[test]
@@ -223,7 +233,7 @@ mod tests {
         let binding_to =
             |n: &str| defaulted(&BINDING, json!({"roleRef": {"kind": "Role", "name": n}}));
         assert_eq!(
-            fields(&BINDING.validate_update(&cx(), &binding_to("b"), &binding_to("a"))),
+            error_paths(&BINDING.validate_update(&cx(), &binding_to("b"), &binding_to("a"))),
             ["roleRef"]
         );
         assert!(

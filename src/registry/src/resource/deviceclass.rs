@@ -5,8 +5,8 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
 use serde_json::Value;
 
-use super::validation::{ITEMS_MAX, items, validate_opaque, validate_selectors};
-use crate::pod_spec::resources::is_extended;
+use super::validation::{ITEMS_MAX, checked_items, validate_opaque_config, validate_selectors};
+use crate::pod_spec::resources::is_extended_resource;
 use crate::printers::{Column, NAME_AND_AGE, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
@@ -18,7 +18,7 @@ impl Strategy for DeviceClass {
         KindOptions {
             has_generation: true,
             returns_deleted_object: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             has_costly_validation: true,
             ..KindOptions::default()
         }
@@ -28,11 +28,12 @@ impl Strategy for DeviceClass {
         let mut errors = Errors::new();
         let (at, spec) = (Path::new("spec"), &object["spec"]);
         validate_selectors(&mut errors, &at, spec);
-        for (at, configuration) in items(&mut errors, &at, (spec, "config"), ITEMS_MAX) {
-            validate_opaque(&mut errors, &at, configuration);
+        for (at, configuration) in checked_items(&mut errors, &at, (spec, "config"), ITEMS_MAX) {
+            validate_opaque_config(&mut errors, &at, configuration);
         }
         if let Some(name) = spec["extendedResourceName"].as_str()
-            && !(is_extended(name) && names::qualified_name(&format!("requests.{name}")).is_empty())
+            && !(is_extended_resource(name)
+                && names::qualified_name(&format!("requests.{name}")).is_empty())
         {
             let why = "must be a valid extended resource name";
             errors.push(Error::invalid(&at.child("extendedResourceName"), name, why));

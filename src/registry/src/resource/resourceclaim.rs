@@ -9,8 +9,8 @@ use kontiki_api::object::{get, list, text};
 use serde_json::{Value, json};
 
 pub(super) use self::spec::validate_spec;
-use crate::fields::{default_text, get_field, items_mut, object_mut, restore};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::fields::{default_text, get_field, items_mut, object_mut, restore_field};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable};
 
@@ -18,7 +18,7 @@ pub(crate) struct ResourceClaim;
 
 static COLUMNS: [Column; 3] = [
     NAME,
-    string(
+    string_column(
         "State",
         "A summary of the current state (allocated, pending, reserved, etc.).",
     ),
@@ -31,7 +31,7 @@ impl Strategy for ResourceClaim {
     fn options(&self) -> KindOptions {
         KindOptions {
             returns_deleted_object: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             has_costly_validation: true,
             ..KindOptions::default()
         }
@@ -58,7 +58,7 @@ impl Strategy for ResourceClaim {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -73,7 +73,7 @@ impl Strategy for ResourceClaim {
     }
 
     fn prepare_for_status_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        status::drop_deallocated(new, old);
+        status::drop_status_of_deallocated_devices(new, old);
     }
 
     fn validate_status_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -148,7 +148,7 @@ fn default_request(request: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, fields, with};
+    use crate::testing::{cx, cx_with_objects, defaulted, error_paths};
 
     #[test]
     fn requests_need_a_device_class() {
@@ -159,7 +159,7 @@ mod tests {
         let first = &o["spec"]["devices"]["requests"][0]["exactly"];
         assert_eq!(*first, json!({"allocationMode": "ExactCount", "count": 1}));
         assert_eq!(
-            fields(&ResourceClaim.validate(&cx(), &o)),
+            error_paths(&ResourceClaim.validate(&cx(), &o)),
             [
                 "spec.devices.requests[1]",
                 "spec.devices.requests[0].exactly.deviceClassName"
@@ -167,7 +167,7 @@ mod tests {
         );
         assert_eq!(state(&o), "pending");
         assert_eq!(
-            fields(&ResourceClaim.validate_update(&cx(), &o, &json!({"spec": {}}))),
+            error_paths(&ResourceClaim.validate_update(&cx(), &o, &json!({"spec": {}}))),
             ["spec"]
         );
     }
@@ -189,7 +189,7 @@ mod tests {
             "config": [{"opaque": {"driver": "d.io", "parameters": 1}}],
         }));
         assert_eq!(
-            fields(&ResourceClaim.validate(&cx(), &o)),
+            error_paths(&ResourceClaim.validate(&cx(), &o)),
             [
                 "spec.devices.requests[0].firstAvailable[0].selectors[1].cel.expression",
                 "spec.devices.requests[0].firstAvailable[1].count",
@@ -205,11 +205,11 @@ mod tests {
         let o = claim(
             &json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "c", "adminAccess": true}}]}),
         );
-        let refused = fields(&ResourceClaim.validate(&cx(), &o));
+        let refused = error_paths(&ResourceClaim.validate(&cx(), &o));
         assert_eq!(refused, ["spec.devices.requests[0].adminAccess"]);
         let namespace = json!({"metadata": {"name": "ns", "labels": {"resource.kubernetes.io/admin-access": "true"}}});
         let objects = kontiki_api::FakeObjectReader(vec![("", "namespaces", namespace)]);
-        assert_eq!(ResourceClaim.validate(&with(&objects), &o), []);
+        assert_eq!(ResourceClaim.validate(&cx_with_objects(&objects), &o), []);
     }
 
     #[test]
@@ -228,7 +228,7 @@ mod tests {
             with_status(json!({"allocation": {"devices": {"results": [result]}}, "devices": [id]}))
         };
         let errors = |new: &Value, old: &Value| {
-            fields(&ResourceClaim.validate_status_update(&cx(), new, old))
+            error_paths(&ResourceClaim.validate_status_update(&cx(), new, old))
         };
         assert_eq!(errors(&allocated("a"), &pending), [""; 0]);
         assert_eq!(

@@ -17,7 +17,7 @@ impl Strategy for ResourceClaimTemplate {
     fn options(&self) -> KindOptions {
         KindOptions {
             returns_deleted_object: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             has_costly_validation: true,
             ..KindOptions::default()
         }

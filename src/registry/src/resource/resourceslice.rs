@@ -11,7 +11,7 @@ use kontiki_api::object::{get, list, text};
 use serde_json::Value;
 
 use crate::fields::{default_value, items_mut};
-use crate::printers::{AGE, Column, NAME, field_description, row_with_name_and_age, string};
+use crate::printers::{AGE, Column, NAME, field_description, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable};
 
@@ -21,21 +21,21 @@ const GROUP: &str = "resource.k8s.io";
 static COLUMNS: LazyLock<[Column; 5]> = LazyLock::new(|| {
     [
         NAME,
-        string(
+        string_column(
             "Node",
             field_description(GROUP, "ResourceSliceSpec", &["nodeName"]),
         ),
-        string(
+        string_column(
             "Driver",
             field_description(GROUP, "ResourceSliceSpec", &["driver"]),
         ),
-        string("Pool", field_description(GROUP, "ResourcePool", &["name"])),
+        string_column("Pool", field_description(GROUP, "ResourcePool", &["name"])),
         AGE,
     ]
 });
 
 /// The attribute fields that need upstream's feature gate `DRAListTypeAttributes`, which is off.
-const LIST_VALUES: [&str; 4] = ["bools", "ints", "strings", "versions"];
+const LIST_ATTRIBUTE_FIELDS: [&str; 4] = ["bools", "ints", "strings", "versions"];
 /// Immutable fields.
 const IMMUTABLE: [&[&str]; 3] = [&["driver"], &["pool", "name"], &["nodeName"]];
 
@@ -86,7 +86,7 @@ impl Strategy for ResourceSlice {
         &["spec.driver", "spec.nodeName"]
     }
 
-    fn field<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
+    fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         let key = match field {
             "spec.driver" => "driver",
             "spec.nodeName" => "nodeName",
@@ -128,7 +128,7 @@ fn prepare_device(device: &mut Value, old: &Value, now: &str) {
     let attributes = device.get_mut("attributes").and_then(Value::as_object_mut);
     let attributes = attributes.into_iter().flat_map(|a| a.values_mut());
     for attribute in attributes.filter_map(Value::as_object_mut) {
-        attribute.retain(|key, _| !LIST_VALUES.contains(&key.as_str()));
+        attribute.retain(|key, _| !LIST_ATTRIBUTE_FIELDS.contains(&key.as_str()));
     }
 }
 
@@ -137,7 +137,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{NOW, cx, fields};
+    use crate::testing::{NOW, cx, error_paths};
 
     #[test]
     fn slices_have_one_node_selection_and_an_immutable_driver() {
@@ -149,14 +149,14 @@ mod tests {
         let bad =
             with_spec(json!({"driver": "A b", "pool": {"name": "p", "resourceSliceCount": 1}}));
         assert_eq!(
-            fields(&ResourceSlice.validate(&cx(), &bad)),
+            error_paths(&ResourceSlice.validate(&cx(), &bad)),
             ["spec.driver", "spec"]
         );
         let other = with_spec(
             json!({"driver": "e.example.com", "nodeName": "n", "pool": {"name": "p", "resourceSliceCount": 1}}),
         );
         assert_eq!(
-            fields(&ResourceSlice.validate_update(&cx(), &other, &good)),
+            error_paths(&ResourceSlice.validate_update(&cx(), &other, &good)),
             ["spec.driver"]
         );
     }
@@ -175,7 +175,7 @@ mod tests {
             "capacity": {"memory": {"value": "8", "requestPolicy": range}},
         }));
         assert_eq!(
-            fields(&ResourceSlice.validate(&cx(), &o)),
+            error_paths(&ResourceSlice.validate(&cx(), &o)),
             [
                 "spec.devices[0].attributes",
                 "spec.devices[0].attributes[both]",

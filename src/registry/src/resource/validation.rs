@@ -21,7 +21,7 @@ const IDENTIFIER_BYTES_MAX: usize = 32;
 const BINDING_CONDITIONS_MAX: usize = 4;
 
 /// The items of a list with their paths. A list with more than `max` items is an error, and yields no items.
-pub(super) fn items<'a>(
+pub(super) fn checked_items<'a>(
     errors: &mut Errors,
     at: &Path,
     (parent, key): (&'a Value, &str),
@@ -39,15 +39,18 @@ pub(super) fn items<'a>(
         .collect()
 }
 
-/// Like [`items`], and also requires that the text at the path `id` is unique among the items.
-pub(super) fn unique_items<'a>(
+/// Like [`checked_items`], and also requires that the text at the path `id` is unique among the items.
+pub(super) fn checked_unique_items<'a>(
     errors: &mut Errors,
     at: &Path,
     (parent, key): (&'a Value, &str),
     max: usize,
     id: &[&str],
 ) -> Vec<(Path, &'a Value)> {
-    let (listed, mut seen) = (items(errors, at, (parent, key), max), HashSet::new());
+    let (listed, mut seen) = (
+        checked_items(errors, at, (parent, key), max),
+        HashSet::new(),
+    );
     for (at, item) in &listed {
         let id = text(item, id);
         if !seen.insert(id) {
@@ -58,15 +61,15 @@ pub(super) fn unique_items<'a>(
 }
 
 /// Validates a field that has to be a name of a given format.
-pub(super) fn validate_name(
+pub(super) fn validate_required_name(
     errors: &mut Errors,
     at: &Path,
     (parent, key): (&Value, &str),
-    form: fn(&str) -> Vec<String>,
+    format_errors: fn(&str) -> Vec<String>,
 ) {
     match text(parent, &[key]) {
         "" => errors.push(Error::required(&at.child(key), "")),
-        name => add_invalid(errors, &at.child(key), name, form(name)),
+        name => add_invalid(errors, &at.child(key), name, format_errors(name)),
     }
 }
 
@@ -109,7 +112,7 @@ pub(super) fn attribute_name_errors(name: &str) -> Vec<String> {
 
 /// Validates the field `selectors` of a class or a request.
 pub(super) fn validate_selectors(errors: &mut Errors, at: &Path, parent: &Value) {
-    for (at, selector) in items(errors, at, (parent, "selectors"), ITEMS_MAX) {
+    for (at, selector) in checked_items(errors, at, (parent, "selectors"), ITEMS_MAX) {
         let Some(cel) = get_field(selector, "cel") else {
             errors.push(Error::required(&at.child("cel"), ""));
             continue;
@@ -135,12 +138,12 @@ pub(super) fn validate_selectors(errors: &mut Errors, at: &Path, parent: &Value)
 }
 
 /// Validates the field `opaque` of a configuration.
-pub(super) fn validate_opaque(errors: &mut Errors, at: &Path, configuration: &Value) {
+pub(super) fn validate_opaque_config(errors: &mut Errors, at: &Path, configuration: &Value) {
     let at = at.child("opaque");
     let Some(opaque) = get_field(configuration, "opaque") else {
         return errors.push(Error::required(&at, ""));
     };
-    validate_name(errors, &at, (opaque, "driver"), driver_name_errors);
+    validate_required_name(errors, &at, (opaque, "driver"), driver_name_errors);
     match get_field(opaque, "parameters") {
         Some(parameters) => validate_driver_data(errors, &at.child("parameters"), parameters),
         None => errors.push(Error::required(&at.child("parameters"), "")),
@@ -165,7 +168,9 @@ pub(super) fn validate_binding_conditions(errors: &mut Errors, at: &Path, parent
     let keys = ["bindingConditions", "bindingFailureConditions"];
     for [key, other] in [keys, [keys[1], keys[0]]] {
         let others = list(parent, &[other]);
-        for (at, item) in unique_items(errors, at, (parent, key), BINDING_CONDITIONS_MAX, &[]) {
+        for (at, item) in
+            checked_unique_items(errors, at, (parent, key), BINDING_CONDITIONS_MAX, &[])
+        {
             let name = text(item, &[]);
             add_invalid(errors, &at, name, names::qualified_name(name));
             if key == keys[1] && others.contains(item) {

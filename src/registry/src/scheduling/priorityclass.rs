@@ -6,31 +6,31 @@ use kontiki_api::object::{int, is_true, name, text};
 use serde_json::Value;
 
 use crate::fields::default_value;
-use crate::printers::{AGE, Column, NAME, age, boolean, integer, string};
+use crate::printers::{AGE, Column, NAME, age, boolean_column, integer_column, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, not_supported};
+use crate::validation::{Errors, not_supported_unsorted};
 
 pub(crate) struct PriorityClass;
 
 static COLUMNS: [Column; 5] = [
     NAME,
-    integer(
+    integer_column(
         "Value",
         "value represents the integer value of this priority class. This is the actual priority that pods receive when they have the name of this class in their pod spec.",
     ),
-    boolean(
+    boolean_column(
         "Global-Default",
         "globalDefault specifies whether this PriorityClass should be considered as the default priority for pods that do not have any priority class. Only one PriorityClass can be marked as `globalDefault`. However, if more than one PriorityClasses exists with their `globalDefault` field set to true, the smallest value of such global default PriorityClasses will be used as the default priority.",
     ),
     AGE,
-    string(
+    string_column(
         "PreemptionPolicy",
         "preemptionPolicy is the Policy for preempting pods with lower priority. One of Never, PreemptLowerPriority. Defaults to PreemptLowerPriority if unset.",
     ),
 ];
 
 /// The limit for priorities of users' classes.
-const USER_MAX: i64 = 1_000_000_000;
+const USER_PRIORITY_MAX: i64 = 1_000_000_000;
 /// Names with this prefix are reserved for the system.
 const SYSTEM_PREFIX: &str = "system-";
 /// The predefined classes with their priorities.
@@ -48,7 +48,7 @@ impl Strategy for PriorityClass {
         }
     }
 
-    fn forbids_deletion(&self, name: &str) -> Option<&'static str> {
+    fn undeletable_reason(&self, name: &str) -> Option<&'static str> {
         name.starts_with(SYSTEM_PREFIX)
             .then_some("this is a system priority class and cannot be deleted")
     }
@@ -77,8 +77,9 @@ impl Strategy for PriorityClass {
                 );
                 errors.push(Error::forbidden(&Path::new("metadata").child("name"), why));
             }
-        } else if value > USER_MAX {
-            let why = format!("maximum allowed value of a user defined priority is {USER_MAX}");
+        } else if value > USER_PRIORITY_MAX {
+            let why =
+                format!("maximum allowed value of a user defined priority is {USER_PRIORITY_MAX}");
             errors.push(Error::forbidden(&Path::new("value"), why));
         }
         let (policy, known) = (
@@ -86,7 +87,7 @@ impl Strategy for PriorityClass {
             ["PreemptLowerPriority", "Never"],
         );
         if !known.contains(&policy) {
-            errors.push(not_supported(
+            errors.push(not_supported_unsorted(
                 &Path::new("preemptionPolicy"),
                 policy,
                 &known,
@@ -135,12 +136,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn values_and_names_are_limited() {
         let error_fields =
-            |o: Value| fields(&PriorityClass.validate(&cx(), &defaulted(&PriorityClass, o)));
+            |o: Value| error_paths(&PriorityClass.validate(&cx(), &defaulted(&PriorityClass, o)));
         assert!(error_fields(json!({"metadata": {"name": "a"}, "value": 5})).is_empty());
         assert_eq!(
             error_fields(json!({"metadata": {"name": "a"}, "value": 2_000_000_000})),
@@ -166,7 +167,7 @@ mod tests {
     fn the_value_is_immutable() {
         let with_value = |v: i64| defaulted(&PriorityClass, json!({"value": v}));
         assert_eq!(
-            fields(&PriorityClass.validate_update(&cx(), &with_value(2), &with_value(1))),
+            error_paths(&PriorityClass.validate_update(&cx(), &with_value(2), &with_value(1))),
             ["value"]
         );
     }

@@ -8,15 +8,15 @@ use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
 use crate::fields::semantically_equal;
-use crate::printers::{AGE, Column, NAME, integer, row_with_name_and_age};
+use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, NOT_NEGATIVE};
+use crate::validation::{Errors, NOT_NEGATIVE_MESSAGE};
 
 pub(crate) struct CsiNode;
 
 static COLUMNS: [Column; 3] = [
     NAME,
-    integer(
+    integer_column(
         "Drivers",
         "Drivers indicates the number of CSI drivers registered on the node",
     ),
@@ -57,7 +57,7 @@ impl Strategy for CsiNode {
                 errors.push(Error::invalid(
                     &at.child("allocatable").child("count"),
                     n,
-                    NOT_NEGATIVE,
+                    NOT_NEGATIVE_MESSAGE,
                 ));
             }
         }
@@ -105,13 +105,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn drivers_need_a_node_id() {
         let o = json!({"spec": {"drivers": [{"name": "d"}, {"name": "d", "nodeID": "n", "allocatable": {"count": -1}}]}});
         assert_eq!(
-            fields(&CsiNode.validate(&cx(), &o)),
+            error_paths(&CsiNode.validate(&cx(), &o)),
             [
                 "spec.drivers[0].nodeID",
                 "spec.drivers[1].name",
@@ -120,7 +120,7 @@ mod tests {
         );
         let with_node_id = |id: &str| json!({"spec": {"drivers": [{"name": "d", "nodeID": id}]}});
         assert_eq!(
-            fields(&CsiNode.validate_update(&cx(), &with_node_id("a"), &with_node_id("b"))),
+            error_paths(&CsiNode.validate_update(&cx(), &with_node_id("a"), &with_node_id("b"))),
             ["spec.drivers[0]"]
         );
     }

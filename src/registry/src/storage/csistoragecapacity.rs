@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::fields::get_field;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
-    Errors, NOT_NEGATIVE, add_invalid, validate_immutable, validate_label_selector,
+    Errors, NOT_NEGATIVE_MESSAGE, add_invalid, validate_immutable, validate_label_selector,
 };
 
 pub(crate) struct CsiStorageCapacity;
@@ -17,7 +17,7 @@ impl Strategy for CsiStorageCapacity {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_unconditional_update: false,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -37,7 +37,7 @@ impl Strategy for CsiStorageCapacity {
                 errors.push(Error::invalid(
                     &Path::new(key),
                     amount.unwrap_or_default(),
-                    NOT_NEGATIVE,
+                    NOT_NEGATIVE_MESSAGE,
                 ));
             }
         }
@@ -61,14 +61,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn the_storage_class_is_required_and_immutable() {
         let with_class =
             |class: &str, capacity: &str| json!({"storageClassName": class, "capacity": capacity});
         assert_eq!(
-            fields(&CsiStorageCapacity.validate(&cx(), &with_class("", "-1"))),
+            error_paths(&CsiStorageCapacity.validate(&cx(), &with_class("", "-1"))),
             ["storageClassName", "capacity"]
         );
         assert!(
@@ -81,6 +81,6 @@ mod tests {
             &with_class("a", "1Gi"),
             &with_class("b", "1Gi"),
         );
-        assert_eq!(fields(&e), ["storageClassName"]);
+        assert_eq!(error_paths(&e), ["storageClassName"]);
     }
 }

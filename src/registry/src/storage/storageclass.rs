@@ -8,7 +8,7 @@ use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
 use serde_json::Value;
 
 use crate::fields::default_value;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_immutable};
 
@@ -16,19 +16,19 @@ pub(crate) struct StorageClass;
 
 static COLUMNS: [Column; 6] = [
     NAME,
-    string(
+    string_column(
         "Provisioner",
         "provisioner indicates the type of the provisioner.",
     ),
-    string(
+    string_column(
         "ReclaimPolicy",
         "reclaimPolicy controls the reclaimPolicy for dynamically provisioned PersistentVolumes of this storage class. Defaults to Delete.",
     ),
-    string(
+    string_column(
         "VolumeBindingMode",
         "volumeBindingMode indicates how PersistentVolumeClaims should be provisioned and bound.  When unset, VolumeBindingImmediate is used. This field is only honored by servers that enable the VolumeScheduling feature.",
     ),
-    string(
+    string_column(
         "AllowVolumeExpansion",
         "allowVolumeExpansion shows whether the storage class allow volume expand.",
     ),
@@ -43,7 +43,7 @@ impl Strategy for StorageClass {
         KindOptions {
             short_names: &["sc"],
             returns_deleted_object: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -113,7 +113,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     #[test]
     fn defaults_validation_and_immutable_fields() {
@@ -121,7 +121,7 @@ mod tests {
         assert!(StorageClass.validate(&cx(), &old).is_empty());
         let new = json!({"provisioner": "p.example.com", "reclaimPolicy": "x", "volumeBindingMode": "Immediate"});
         assert_eq!(
-            fields(&StorageClass.validate_update(&cx(), &new, &old)),
+            error_paths(&StorageClass.validate_update(&cx(), &new, &old)),
             ["reclaimPolicy", "reclaimPolicy"]
         );
     }

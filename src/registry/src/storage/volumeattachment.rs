@@ -6,8 +6,10 @@ use kontiki_api::names;
 use kontiki_api::object::{get, is_true, map_mut, text};
 use serde_json::{Value, json};
 
-use crate::fields::{get_field, restore};
-use crate::printers::{AGE, Column, NAME, boolean, reference, row_with_name_and_age, string};
+use crate::fields::{get_field, restore_field};
+use crate::printers::{
+    AGE, Column, NAME, boolean_column, object_name_column, row_with_name_and_age, string_column,
+};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_immutable};
 
@@ -15,19 +17,19 @@ pub(crate) struct VolumeAttachment;
 
 static COLUMNS: [Column; 6] = [
     NAME,
-    reference(
+    object_name_column(
         "Attacher",
         "attacher indicates the name of the volume driver that MUST handle this request. This is the name returned by GetPluginName().",
     ),
-    string(
+    string_column(
         "PV",
         "persistentVolumeName represents the name of the persistent volume to attach.",
     ),
-    string(
+    string_column(
         "Node",
         "nodeName represents the node that the volume should be attached to.",
     ),
-    boolean(
+    boolean_column(
         "Attached",
         "attached indicates the volume is successfully attached. This field must only be set by the entity completing the attach operation, i.e. the external-attacher.",
     ),
@@ -75,7 +77,7 @@ impl Strategy for VolumeAttachment {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore(new, old, "status");
+        restore_field(new, old, "status");
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -114,19 +116,19 @@ impl Strategy for VolumeAttachment {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn attachments_need_one_source_and_a_node() {
         let o = json!({"spec": {"attacher": "a", "source": {}, "nodeName": ""}});
         assert_eq!(
-            fields(&VolumeAttachment.validate(&cx(), &o)),
+            error_paths(&VolumeAttachment.validate(&cx(), &o)),
             ["spec.source", "spec.nodeName"]
         );
         let o = json!({"spec": {"attacher": "a", "source": {"persistentVolumeName": "v"}, "nodeName": "n"}});
         assert!(VolumeAttachment.validate(&cx(), &o).is_empty());
         assert_eq!(
-            fields(&VolumeAttachment.validate_update(&cx(), &o, &json!({}))),
+            error_paths(&VolumeAttachment.validate_update(&cx(), &o, &json!({}))),
             ["spec"]
         );
     }

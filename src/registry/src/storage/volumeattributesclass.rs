@@ -6,7 +6,7 @@ use kontiki_api::object::text;
 use serde_json::Value;
 
 use crate::fields::semantically_equal;
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
@@ -14,7 +14,7 @@ pub(crate) struct VolumeAttributesClass;
 
 static COLUMNS: [Column; 3] = [
     NAME,
-    string(
+    string_column(
         "DriverName",
         "Name of the CSI driver This field is immutable.",
     ),
@@ -26,7 +26,7 @@ impl Strategy for VolumeAttributesClass {
         KindOptions {
             short_names: &["vac"],
             returns_deleted_object: true,
-            metadata_validation_passes_on_update: 4,
+            upstream_metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }
@@ -72,17 +72,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     #[test]
     fn the_parameters_are_immutable() {
         let with_parameter = |v: &str| json!({"driverName": "d", "parameters": {"a": v}});
         assert_eq!(
-            fields(&VolumeAttributesClass.validate(&cx(), &json!({"driverName": "d"}))),
+            error_paths(&VolumeAttributesClass.validate(&cx(), &json!({"driverName": "d"}))),
             ["parameters"]
         );
         assert_eq!(
-            fields(&VolumeAttributesClass.validate_update(
+            error_paths(&VolumeAttributesClass.validate_update(
                 &cx(),
                 &with_parameter("1"),
                 &with_parameter("2")

@@ -32,8 +32,8 @@ pub struct ExistingTerm {
     /// The topology key.
     pub topology_key: String,
     namespaces: Vec<String>,
-    namespace_labels: Selector,
-    labels: Selector,
+    namespace_selector: Selector,
+    label_selector: Selector,
 }
 
 impl Hash for ExistingTerm {
@@ -41,7 +41,7 @@ impl Hash for ExistingTerm {
         self.kind.hash(state);
         self.topology_key.hash(state);
         self.namespaces.hash(state);
-        hash_selector(&self.labels, state);
+        hash_selector(&self.label_selector, state);
     }
 }
 
@@ -56,8 +56,8 @@ impl ExistingTerm {
             kind,
             topology_key: term.topology_key.clone(),
             namespaces,
-            namespace_labels,
-            labels: term.merged_selector(&owner.metadata.labels),
+            namespace_selector: namespace_labels,
+            label_selector: term.merged_selector(&owner.metadata.labels),
         }
     }
 
@@ -89,10 +89,11 @@ impl ExistingTerm {
         let m = &pod.metadata;
         let none = BTreeMap::new();
         let is_selected = || {
-            self.namespace_labels
+            self.namespace_selector
                 .matches(namespace_labels.unwrap_or(&none))
         };
-        (self.namespaces.contains(&m.namespace) || is_selected()) && self.labels.matches(&m.labels)
+        (self.namespaces.contains(&m.namespace) || is_selected())
+            && self.label_selector.matches(&m.labels)
     }
 }
 
@@ -102,38 +103,38 @@ pub(super) struct AffinityTerms {
     ids: HashMap<Arc<ExistingTerm>, usize>,
     /// By id: a term, and the number of pods on each node that have it. `None` for the ids in `free`.
     terms: Vec<Option<(Arc<ExistingTerm>, NodeCounts)>>,
-    free: Vec<usize>,
+    free_ids: Vec<usize>,
     index: SelectorIndex,
 }
 
 impl AffinityTerms {
-    /// Counts the terms of a pod on its node. `n` is 1 for a new pod and -1 for a removed one.
-    pub(super) fn add(&mut self, pod: &Pod, node: usize, n: i32) {
+    /// Counts the terms of a pod on its node. `delta` is 1 for a new pod and -1 for a removed one.
+    pub(super) fn add(&mut self, pod: &Pod, node: usize, delta: i32) {
         for term in ExistingTerm::for_pod(pod) {
-            let id = self.id(term);
+            let id = self.get_or_insert_id(term);
             let Some((term, owners)) = &mut self.terms[id] else {
                 continue;
             };
-            owners.add(node, n);
+            owners.add(node, delta);
             if owners.is_empty() {
-                self.index.remove(&term.labels, id);
+                self.index.remove(&term.label_selector, id);
                 self.ids.remove(term);
                 self.terms[id] = None;
-                self.free.push(id);
+                self.free_ids.push(id);
             }
         }
     }
 
-    fn id(&mut self, term: ExistingTerm) -> usize {
+    fn get_or_insert_id(&mut self, term: ExistingTerm) -> usize {
         if let Some(id) = self.ids.get(&term) {
             return *id;
         }
-        let id = self.free.pop().unwrap_or_else(|| {
+        let id = self.free_ids.pop().unwrap_or_else(|| {
             self.terms.push(None);
             self.terms.len() - 1
         });
         let term = Arc::new(term);
-        self.index.insert(&term.labels, id);
+        self.index.insert(&term.label_selector, id);
         self.ids.insert(term.clone(), id);
         self.terms[id] = Some((term, NodeCounts::default()));
         id

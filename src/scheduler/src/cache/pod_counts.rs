@@ -19,7 +19,7 @@ pub struct PodFilter {
     /// Selectors, at least one.
     pub selectors: Vec<PodSelector>,
     /// The uid of the pods' controller.
-    pub controller: Option<String>,
+    pub controller_uid: Option<String>,
     /// Whether terminating pods count.
     pub includes_terminating: bool,
 }
@@ -29,11 +29,12 @@ impl PodFilter {
     pub fn matches(&self, pod: &Pod) -> bool {
         (self.includes_terminating || !pod.metadata.is_deleting())
             && self.selectors.iter().all(|s| s.matches(pod))
-            && (self.controller.is_none() || self.controller.as_deref() == controller(pod))
+            && (self.controller_uid.is_none()
+                || self.controller_uid.as_deref() == controller_uid(pod))
     }
 }
 
-fn controller(pod: &Pod) -> Option<&str> {
+fn controller_uid(pod: &Pod) -> Option<&str> {
     pod.metadata.controller().map(|o| o.uid.as_str())
 }
 
@@ -50,7 +51,7 @@ impl NodeCounts {
     }
 
     /// The counts as a dense vector by node index, up to the last node with pods.
-    pub fn by_index(&self) -> Vec<i64> {
+    pub fn to_dense_vec(&self) -> Vec<i64> {
         let mut counts = vec![0; self.0.last().map_or(0, |(last, _)| *last as usize + 1)];
         for (node, n) in self.iter() {
             counts[node] = n;
@@ -81,7 +82,7 @@ impl PartialEq for GroupKey {
     fn eq(&self, other: &GroupKey) -> bool {
         let (a, b) = (&self.0.metadata, &other.0.metadata);
         a.labels == b.labels
-            && controller(&self.0) == controller(&other.0)
+            && controller_uid(&self.0) == controller_uid(&other.0)
             && a.is_deleting() == b.is_deleting()
     }
 }
@@ -91,7 +92,7 @@ impl Eq for GroupKey {}
 impl Hash for GroupKey {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.0.metadata.labels.hash(state);
-        controller(&self.0).hash(state);
+        controller_uid(&self.0).hash(state);
         self.0.metadata.is_deleting().hash(state);
     }
 }
@@ -111,13 +112,13 @@ pub(super) struct PodCounts {
     /// The index of each filter in `counted`.
     filters: HashMap<Arc<PodFilter>, usize>,
     /// Each tracked filter with its counts.
-    counted: Vec<(Arc<PodFilter>, Arc<NodeCounts>)>,
+    counts_by_filter_id: Vec<(Arc<PodFilter>, Arc<NodeCounts>)>,
     index: SelectorIndex,
 }
 
 impl PodCounts {
-    /// Counts a pod on its node. `n` is 1 for a new pod and -1 for a removed one.
-    pub(super) fn add(&mut self, pod: &Arc<Pod>, node: usize, n: i32) {
+    /// Counts a pod on its node. `delta` is 1 for a new pod and -1 for a removed one.
+    pub(super) fn add(&mut self, pod: &Arc<Pod>, node: usize, delta: i32) {
         let namespace = &pod.metadata.namespace;
         if !self.groups.contains_key(namespace) {
             self.groups.insert(namespace.clone(), HashMap::new());
@@ -129,7 +130,7 @@ impl PodCounts {
         let key = GroupKey(pod.clone());
         if !groups.contains_key(&key) {
             let candidates = self.index.candidates(&pod.metadata.labels);
-            let filters = candidates.filter(|f| self.counted[*f].0.matches(pod));
+            let filters = candidates.filter(|f| self.counts_by_filter_id[*f].0.matches(pod));
             let group = PodGroup {
                 pods: NodeCounts::default(),
                 filters: filters.collect(),
@@ -137,9 +138,9 @@ impl PodCounts {
             groups.insert(GroupKey(pod.clone()), group);
         }
         let group = groups.get_mut(&key).expect("it was just inserted");
-        group.pods.add(node, n);
+        group.pods.add(node, delta);
         for f in &group.filters {
-            Arc::make_mut(&mut self.counted[*f].1).add(node, n);
+            Arc::make_mut(&mut self.counts_by_filter_id[*f].1).add(node, delta);
         }
         if group.pods.is_empty() {
             groups.remove(&key);
@@ -153,20 +154,20 @@ impl PodCounts {
     pub(super) fn get(&mut self, filter: &PodFilter) -> Arc<NodeCounts> {
         let id = match self.filters.get(filter) {
             Some(id) => *id,
-            None => self.count(filter),
+            None => self.start_tracking(filter),
         };
-        self.counted[id].1.clone()
+        self.counts_by_filter_id[id].1.clone()
     }
 
-    fn count(&mut self, filter: &PodFilter) -> usize {
-        if self.counted.len() >= FILTERS_MAX {
+    fn start_tracking(&mut self, filter: &PodFilter) -> usize {
+        if self.counts_by_filter_id.len() >= FILTERS_MAX {
             self.filters.clear();
-            self.counted.clear();
+            self.counts_by_filter_id.clear();
             self.index = SelectorIndex::default();
             let groups = self.groups.values_mut().flat_map(HashMap::values_mut);
             groups.for_each(|g| g.filters.clear());
         }
-        let (id, filter) = (self.counted.len(), Arc::new(filter.clone()));
+        let (id, filter) = (self.counts_by_filter_id.len(), Arc::new(filter.clone()));
         let mut pods = NodeCounts::default();
         let mut count = |groups: &mut HashMap<GroupKey, PodGroup>| {
             for (_, group) in groups.iter_mut().filter(|(k, _)| filter.matches(&k.0)) {
@@ -193,7 +194,7 @@ impl PodCounts {
         }
         self.index.insert(&first.labels, id);
         self.filters.insert(filter.clone(), id);
-        self.counted.push((filter, Arc::new(pods)));
+        self.counts_by_filter_id.push((filter, Arc::new(pods)));
         id
     }
 }

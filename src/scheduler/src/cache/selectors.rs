@@ -59,12 +59,12 @@ pub(super) fn hash_selector<H: Hasher>(selector: &Selector, state: &mut H) {
 pub(super) struct SelectorIndex {
     /// Selectors that require a label to have one value, by this label and value.
     by_label: HashMap<String, HashMap<String, Vec<usize>>>,
-    others: Vec<usize>,
+    unindexed: Vec<usize>,
 }
 
 impl SelectorIndex {
     /// A label and value that the selector requires.
-    fn anchor(selector: &Selector) -> Option<(&str, &str)> {
+    fn required_label(selector: &Selector) -> Option<(&str, &str)> {
         let mut requirements = selector.requirements().iter();
         requirements.find_map(|r| match (r.operator, r.values.as_slice()) {
             (Operator::Equals | Operator::In, [value]) => Some((r.key.as_str(), value.as_str())),
@@ -73,8 +73,8 @@ impl SelectorIndex {
     }
 
     pub(super) fn insert(&mut self, selector: &Selector, id: usize) {
-        let list = match SelectorIndex::anchor(selector) {
-            None => &mut self.others,
+        let list = match SelectorIndex::required_label(selector) {
+            None => &mut self.unindexed,
             Some((key, value)) => {
                 let by_value = self.by_label.entry(key.to_owned()).or_default();
                 by_value.entry(value.to_owned()).or_default()
@@ -84,8 +84,8 @@ impl SelectorIndex {
     }
 
     pub(super) fn remove(&mut self, selector: &Selector, id: usize) {
-        let Some((key, value)) = SelectorIndex::anchor(selector) else {
-            return self.others.retain(|i| *i != id);
+        let Some((key, value)) = SelectorIndex::required_label(selector) else {
+            return self.unindexed.retain(|i| *i != id);
         };
         let Some(by_value) = self.by_label.get_mut(key) else {
             return;
@@ -111,6 +111,6 @@ impl SelectorIndex {
             .filter(|_| !self.by_label.is_empty())
             .filter_map(|(k, v)| self.by_label.get(k)?.get(v))
             .flatten();
-        by_label.chain(&self.others).copied()
+        by_label.chain(&self.unindexed).copied()
     }
 }

@@ -40,7 +40,7 @@ struct ServicesOfNamespace {
     ids: HashMap<String, usize>,
     /// The selector of each Service; empty for a deleted one.
     selectors: Vec<BTreeMap<String, String>>,
-    free: Vec<usize>,
+    free_ids: Vec<usize>,
     index: SelectorIndex,
 }
 
@@ -49,12 +49,12 @@ impl ServicesOfNamespace {
         if let Some(id) = self.ids.remove(name) {
             let old = std::mem::take(&mut self.selectors[id]);
             self.index.remove(&Selector::from_map(&old), id);
-            self.free.push(id);
+            self.free_ids.push(id);
         }
     }
 
     fn insert(&mut self, name: &str, selector: &BTreeMap<String, String>) {
-        let id = self.free.pop().unwrap_or_else(|| {
+        let id = self.free_ids.pop().unwrap_or_else(|| {
             self.selectors.push(BTreeMap::new());
             self.selectors.len() - 1
         });

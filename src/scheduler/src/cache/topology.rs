@@ -14,7 +14,7 @@ pub struct TopologyDomains {
     by_node: Vec<u32>,
     len: usize,
     /// The number of nodes that have the label.
-    nodes: usize,
+    labelled_node_count: usize,
 }
 
 impl TopologyDomains {
@@ -40,7 +40,7 @@ impl TopologyDomains {
             key: key.to_owned(),
             by_node,
             len: numbers.len(),
-            nodes: labelled,
+            labelled_node_count: labelled,
         }
     }
 
@@ -61,8 +61,8 @@ impl TopologyDomains {
     }
 
     /// The number of nodes that have the label.
-    pub fn nodes(&self) -> usize {
-        self.nodes
+    pub fn labelled_node_count(&self) -> usize {
+        self.labelled_node_count
     }
 
     /// Whether no node has the label.

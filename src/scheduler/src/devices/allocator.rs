@@ -32,7 +32,7 @@ const POD_DEVICES_MAX: usize = 256;
 pub enum AllocationError {
     /// A claim already has devices that the node cannot access.
     #[error("resourceclaim not available on the node")]
-    NotAvailable,
+    NotAvailableOnNode,
     /// There are not enough free devices that fit.
     #[error("cannot allocate all claims")]
     NoDevices,
@@ -41,17 +41,17 @@ pub enum AllocationError {
     InvalidPools,
     /// The work budget of the search is exhausted.
     #[error("timed out trying to allocate devices")]
-    TooMuchWork,
+    BudgetExhausted,
     /// A request is for all devices, and the devices of a pool are not known.
     #[error("{0}")]
     UnusablePool(String),
     /// A claim or a class is invalid, independently of the node.
     #[error("{0}")]
-    Undecidable(String),
+    InvalidClaimOrClass(String),
 }
 
 /// The result of a step of the search; by default, whether the step has succeeded.
-type Searched<T = bool> = Result<T, AllocationError>;
+type SearchResult<T = bool> = Result<T, AllocationError>;
 
 /// A device that the node can access.
 struct Candidate<'a> {
@@ -59,16 +59,16 @@ struct Candidate<'a> {
     content: &'a PoolContent,
     /// The usage of the pool's devices by other claims.
     pool_usage: Option<&'a HashMap<String, SingleDeviceUsage>>,
-    used: Option<&'a SingleDeviceUsage>,
+    usage_by_other_claims: Option<&'a SingleDeviceUsage>,
     device: &'a PoolDevice,
 }
 
 /// A request with `exactly`, or a subrequest.
 struct Alternative<'a> {
     /// The index of the claim.
-    claim: usize,
+    claim_index: usize,
     /// The index of the request among the requests of all claims.
-    request: usize,
+    request_index: usize,
     /// The name in allocation results: `request` or `request/subrequest`.
     name: String,
     spec: &'a ExactDeviceRequest,
@@ -76,7 +76,7 @@ struct Alternative<'a> {
     /// The selectors of the class, followed by the selectors of the request.
     selectors: Vec<Arc<DeviceSelector>>,
     /// The cached result of the selectors for each candidate.
-    selected: Vec<Option<bool>>,
+    selector_results: Vec<Option<bool>>,
 }
 
 /// A candidate that is allocated for an alternative.
@@ -84,7 +84,7 @@ struct Pick {
     alternative: usize,
     candidate: usize,
     /// The share of a device that allows multiple allocations.
-    consumed: BTreeMap<String, Amount>,
+    consumed_capacity: BTreeMap<String, Amount>,
 }
 
 struct Search<'a> {
@@ -123,50 +123,59 @@ pub fn allocate(
         work_left: *work_left,
     };
     let mut has_invalid_pool = false;
-    for (id, pool) in objects.pools_of(node) {
+    for (id, pool) in objects.pools_for_node(node) {
         let (content, pool_usage) = (pool.content(), objects.usage.for_pool(id));
         if content.state != PoolState::Complete {
             has_invalid_pool |= content.state == PoolState::Invalid;
             search.unusable_pool.get_or_insert((id, content.state));
             continue;
         }
-        let devices = content.devices.iter().filter(|d| d.nodes().matches(node));
+        let devices = content
+            .devices
+            .iter()
+            .filter(|d| d.node_selection().matches(node));
         search.candidates.extend(devices.map(|device| Candidate {
             pool: id,
             content,
             pool_usage,
-            used: pool_usage.and_then(|u| u.get(&device.spec().name)),
+            usage_by_other_claims: pool_usage.and_then(|u| u.get(&device.spec().name)),
             device,
         }));
     }
     let found = search
         .add_requests(objects)
-        .and_then(|()| search.satisfy(0));
+        .and_then(|()| search.satisfy_requests_from(0));
     *work_left = search.work_left;
     match found? {
-        true => Ok((0..claims.len()).map(|c| search.result(c, node)).collect()),
+        true => Ok((0..claims.len())
+            .map(|c| search.allocation_result(c, node))
+            .collect()),
         false if has_invalid_pool => Err(AllocationError::InvalidPools),
         false => Err(AllocationError::NoDevices),
     }
 }
 
-fn undecidable(claim: &ResourceClaim, why: &str) -> AllocationError {
-    AllocationError::Undecidable(format!("claim {}{why}", claim.metadata.key()))
+fn invalid_claim_error(claim: &ResourceClaim, why: &str) -> AllocationError {
+    AllocationError::InvalidClaimOrClass(format!("claim {}{why}", claim.metadata.key()))
 }
 
-fn count(spec: &ExactDeviceRequest) -> usize {
+fn requested_count(spec: &ExactDeviceRequest) -> usize {
     usize::try_from(spec.count).unwrap_or(0).max(1)
 }
 
 impl<'a> Search<'a> {
-    fn add_requests(&mut self, objects: &'a DeviceObjects) -> Searched<()> {
+    fn add_requests(&mut self, objects: &'a DeviceObjects) -> SearchResult<()> {
         let (mut request, mut total) = (0, 0);
         for (index, claim) in self.claims.iter().enumerate() {
             let mut devices_min: usize = 0;
             for r in &claim.spec.devices.requests {
-                let Some(fewest) = r.alternatives().map(|(_, spec)| count(spec)).min() else {
+                let Some(fewest) = r
+                    .alternatives()
+                    .map(|(_, spec)| requested_count(spec))
+                    .min()
+                else {
                     let why = format!(", request {}: unknown request type", r.name);
-                    return Err(undecidable(claim, &why));
+                    return Err(invalid_claim_error(claim, &why));
                 };
                 devices_min = devices_min.saturating_add(fewest);
                 for (name, spec) in r.alternatives() {
@@ -174,23 +183,24 @@ impl<'a> Search<'a> {
                     let class = objects.class(class_name).ok_or_else(|| {
                         let why =
                             format!(", request {name}: device class {class_name} does not exist");
-                        undecidable(claim, &why)
+                        invalid_claim_error(claim, &why)
                     })?;
                     let selectors = class.spec.selectors.iter().chain(&spec.selectors);
                     let selectors: Result<Vec<_>, String> = selectors
-                        .map(|s| objects.selector(&s.cel.expression))
+                        .map(|s| objects.compiled_selector(&s.cel.expression))
                         .collect();
-                    let selectors = selectors
-                        .map_err(|e| undecidable(claim, &format!(": CEL compile error: {e}")))?;
-                    self.charge(1 + selectors.len() + self.candidates.len() / 16)?;
+                    let selectors = selectors.map_err(|e| {
+                        invalid_claim_error(claim, &format!(": CEL compile error: {e}"))
+                    })?;
+                    self.spend_budget(1 + selectors.len() + self.candidates.len() / 16)?;
                     self.alternatives.push(Alternative {
-                        claim: index,
-                        request,
+                        claim_index: index,
+                        request_index: request,
                         name,
                         spec,
                         class,
                         selectors,
-                        selected: vec![None; self.candidates.len()],
+                        selector_results: vec![None; self.candidates.len()],
                     });
                 }
                 request += 1;
@@ -199,33 +209,38 @@ impl<'a> Search<'a> {
                 let why = format!(
                     ": number of requested devices {devices_min} exceeds the claim limit of {CLAIM_DEVICES_MAX}"
                 );
-                return Err(undecidable(claim, &why));
+                return Err(invalid_claim_error(claim, &why));
             }
             total += devices_min;
             if total > POD_DEVICES_MAX {
                 let why = format!(": the pod requests more than {POD_DEVICES_MAX} devices");
-                return Err(undecidable(claim, &why));
+                return Err(invalid_claim_error(claim, &why));
             }
         }
         Ok(())
     }
 
-    fn charge(&mut self, work: usize) -> Searched<()> {
+    fn spend_budget(&mut self, work: usize) -> SearchResult<()> {
         let left = self.work_left.checked_sub(work as u64);
         self.work_left = left.unwrap_or(0);
-        left.map(drop).ok_or(AllocationError::TooMuchWork)
+        left.map(drop).ok_or(AllocationError::BudgetExhausted)
     }
 
     /// Picks devices for a request and all later requests. The picks are unchanged if there is no solution.
-    fn satisfy(&mut self, request: usize) -> Searched {
-        let first = self.alternatives.partition_point(|a| a.request < request);
-        let end = self.alternatives.partition_point(|a| a.request <= request);
+    fn satisfy_requests_from(&mut self, request: usize) -> SearchResult {
+        let first = self
+            .alternatives
+            .partition_point(|a| a.request_index < request);
+        let end = self
+            .alternatives
+            .partition_point(|a| a.request_index <= request);
         for alternative in first..end {
             let spec = self.alternatives[alternative].spec;
             let is_satisfied = if spec.allocation_mode == "All" {
                 self.pick_all(alternative)?
             } else {
-                self.has_room(alternative, count(spec)) && self.pick(alternative, count(spec), 0)?
+                self.is_within_device_limits(alternative, requested_count(spec))
+                    && self.pick(alternative, requested_count(spec), 0)?
             };
             if is_satisfied {
                 return Ok(true);
@@ -235,19 +250,19 @@ impl<'a> Search<'a> {
     }
 
     /// Whether the claim of an alternative can hold this many more devices.
-    fn has_room(&self, alternative: usize, devices: usize) -> bool {
-        let claim = self.alternatives[alternative].claim;
-        let is_for_claim = |p: &&Pick| self.alternatives[p.alternative].claim == claim;
+    fn is_within_device_limits(&self, alternative: usize, devices: usize) -> bool {
+        let claim = self.alternatives[alternative].claim_index;
+        let is_for_claim = |p: &&Pick| self.alternatives[p.alternative].claim_index == claim;
         devices <= CLAIM_DEVICES_MAX - self.picks.iter().filter(is_for_claim).count()
             && devices <= POD_DEVICES_MAX - self.picks.len()
     }
 
     /// Picks `needed` more devices, starting at the candidate `from`, so that permutations of the same devices are not tried.
-    fn pick(&mut self, alternative: usize, needed: usize, mut from: usize) -> Searched {
+    fn pick(&mut self, alternative: usize, needed: usize, mut from: usize) -> SearchResult {
         if needed == 0 {
-            return self.satisfy(self.alternatives[alternative].request + 1);
+            return self.satisfy_requests_from(self.alternatives[alternative].request_index + 1);
         }
-        while let Some(pick) = self.first_of_enough(alternative, needed, from)? {
+        while let Some(pick) = self.first_pick_if_enough_fit(alternative, needed, from)? {
             from = pick.candidate + 1;
             self.picks.push(pick);
             if self.pick(alternative, needed - 1, from)? {
@@ -260,12 +275,12 @@ impl<'a> Search<'a> {
 
     /// The first candidate that fits, if at least `needed` candidates fit. Without this check, a request for one device too many would try
     /// all subsets of the devices.
-    fn first_of_enough(
+    fn first_pick_if_enough_fit(
         &mut self,
         alternative: usize,
         needed: usize,
         from: usize,
-    ) -> Searched<Option<Pick>> {
+    ) -> SearchResult<Option<Pick>> {
         let (mut first, mut found) = (None, 0);
         for candidate in from..self.candidates.len() {
             if let Some(pick) = self.try_pick(alternative, candidate)? {
@@ -280,33 +295,36 @@ impl<'a> Search<'a> {
     }
 
     /// Picks all selected devices. There has to be at least one, and none may be in use.
-    fn pick_all(&mut self, alternative: usize) -> Searched {
+    fn pick_all(&mut self, alternative: usize) -> SearchResult {
         let a = &self.alternatives[alternative];
-        let (spec, next_request) = (a.spec, a.request + 1);
+        let (spec, next_request) = (a.spec, a.request_index + 1);
         if let Some((PoolId { driver, name }, state)) = self.unusable_pool {
             let state = match state {
                 PoolState::Invalid => "invalid",
                 _ => "being updated",
             };
-            let (claim, request) = (self.claims[a.claim].metadata.key(), &a.name);
+            let (claim, request) = (self.claims[a.claim_index].metadata.key(), &a.name);
             return Err(AllocationError::UnusablePool(format!(
                 "claim {claim}, request {request}: asks for all devices, but resource pool {driver}/{name} is currently {state}"
             )));
         }
         let earlier_picks = self.picks.len();
         for candidate in 0..self.candidates.len() {
-            self.charge(1)?;
-            if !self.is_selected(alternative, candidate)? || self.share(spec, candidate).is_none() {
+            self.spend_budget(1)?;
+            if !self.matches_selectors(alternative, candidate)?
+                || self.capacity_to_consume(spec, candidate).is_none()
+            {
                 continue;
             }
             let pick = self.try_pick(alternative, candidate)?;
-            let Some(pick) = pick.filter(|_| self.has_room(alternative, 1)) else {
+            let Some(pick) = pick.filter(|_| self.is_within_device_limits(alternative, 1)) else {
                 self.picks.truncate(earlier_picks);
                 return Ok(false);
             };
             self.picks.push(pick);
         }
-        let is_satisfied = self.picks.len() > earlier_picks && self.satisfy(next_request)?;
+        let is_satisfied =
+            self.picks.len() > earlier_picks && self.satisfy_requests_from(next_request)?;
         if !is_satisfied {
             self.picks.truncate(earlier_picks);
         }
@@ -314,26 +332,28 @@ impl<'a> Search<'a> {
     }
 
     /// Whether all selectors of an alternative are true for a candidate.
-    fn is_selected(&mut self, alternative: usize, candidate: usize) -> Searched {
+    fn matches_selectors(&mut self, alternative: usize, candidate: usize) -> SearchResult {
         let a = &mut self.alternatives[alternative];
-        if let Some(known) = a.selected[candidate] {
+        if let Some(known) = a.selector_results[candidate] {
             return Ok(known);
         }
         let device = self.candidates[candidate].device;
         let mut is_selected = true;
         for (i, selector) in a.selectors.iter().enumerate() {
-            let (result, cost) = selector.matches(device.selectable(), self.work_left);
+            let (result, cost) = selector.matches(device.selector_input(), self.work_left);
             self.work_left = self.work_left.saturating_sub(cost);
             is_selected = result.map_err(|e| {
                 if e == EvaluationError::CostLimit {
-                    return AllocationError::TooMuchWork;
+                    return AllocationError::BudgetExhausted;
                 }
                 let why = |i| format!(": selector #{i}: CEL runtime error: {e}");
                 match i.checked_sub(a.class.spec.selectors.len()) {
-                    Some(request_index) => undecidable(self.claims[a.claim], &why(request_index)),
+                    Some(request_index) => {
+                        invalid_claim_error(self.claims[a.claim_index], &why(request_index))
+                    }
                     None => {
                         let class = &a.class.metadata.name;
-                        AllocationError::Undecidable(format!("class {class}{}", why(i)))
+                        AllocationError::InvalidClaimOrClass(format!("class {class}{}", why(i)))
                     }
                 }
             })?;
@@ -341,7 +361,7 @@ impl<'a> Search<'a> {
                 break;
             }
         }
-        a.selected[candidate] = Some(is_selected);
+        a.selector_results[candidate] = Some(is_selected);
         Ok(is_selected)
     }
 }

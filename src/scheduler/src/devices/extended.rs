@@ -37,9 +37,9 @@ pub struct ExtendedClaim {
 }
 
 impl ExtendedClaim {
-    fn request(&mut self, named_after: &ExtendedRequest, class: &str, count: i64) {
+    fn add_request(&mut self, named_after: &ExtendedRequest, class: &str, count: i64) {
         self.claim.spec.devices.requests.push(DeviceRequest {
-            name: named_after.name(),
+            name: named_after.request_name(),
             exactly: Some(ExactDeviceRequest {
                 device_class_name: class.to_owned(),
                 count,
@@ -53,12 +53,12 @@ impl ExtendedClaim {
     /// from one request that all init containers share.
     fn add_resource(&mut self, requests: &[&ExtendedRequest], class: &str) {
         let (short_lived, long_lived): (Vec<&ExtendedRequest>, Vec<_>) =
-            requests.iter().partition(|r| r.is_short_lived);
+            requests.iter().partition(|r| r.is_regular_init_container);
         for r in &long_lived {
-            self.request(r, class, r.count);
-            self.mappings.push(r.mapped_to(r));
+            self.add_request(r, class, r.count);
+            self.mappings.push(r.request_mapping(r));
         }
-        let mut lacking = Vec::new();
+        let mut shortfalls = Vec::new();
         for r in short_lived {
             let mut missing = r.count;
             for later in long_lived
@@ -66,21 +66,22 @@ impl ExtendedClaim {
                 .filter(|l| l.container_index > r.container_index)
             {
                 if missing > 0 {
-                    self.mappings.push(r.mapped_to(later));
+                    self.mappings.push(r.request_mapping(later));
                     missing -= later.count;
                 }
             }
-            lacking.extend((missing > 0).then_some((r, missing)));
+            shortfalls.extend((missing > 0).then_some((r, missing)));
         }
-        if let Some((largest, count)) = lacking.iter().rev().max_by_key(|(_, missing)| *missing) {
-            self.request(largest, class, *count);
+        if let Some((largest, count)) = shortfalls.iter().rev().max_by_key(|(_, missing)| *missing)
+        {
+            self.add_request(largest, class, *count);
             self.mappings
-                .extend(lacking.iter().map(|(r, _)| r.mapped_to(largest)));
+                .extend(shortfalls.iter().map(|(r, _)| r.request_mapping(largest)));
         }
     }
 
     /// The object to create for a pod.
-    pub fn object(&self, pod: &ObjectMeta) -> Value {
+    pub fn to_json(&self, pod: &ObjectMeta) -> Value {
         let requests = self
             .claim
             .spec
@@ -123,7 +124,7 @@ impl DeviceObjects {
     }
 
     /// The extended resources of a pod that are backed by a class, each with the name of its class.
-    pub fn extended_resources(&self, pod: &Pod) -> Vec<(String, String)> {
+    pub fn class_backed_resources(&self, pod: &Pod) -> Vec<(String, String)> {
         let resources: BTreeSet<&String> =
             pod.extended_requests.iter().map(|r| &r.resource).collect();
         let with_class = |r: &String| Some((r.clone(), self.class_for(r)?.metadata.name.clone()));
@@ -131,7 +132,7 @@ impl DeviceObjects {
     }
 
     /// The claim that an earlier attempt has created for a pod without binding it.
-    pub fn leftover_claim(&self, pod: &Pod) -> Option<&std::sync::Arc<ResourceClaim>> {
+    pub fn leftover_extended_claim(&self, pod: &Pod) -> Option<&std::sync::Arc<ResourceClaim>> {
         let metadata = &pod.metadata;
         if pod.extended_requests.is_empty() || self.claims.is_empty() {
             return None;
@@ -153,7 +154,7 @@ pub fn has_device_plugin_for(node: &SchedulerNode, resource: &str) -> bool {
         .is_some_and(|n| *n > 0)
 }
 
-/// The claim that a pod needs on a node for the resources of [`DeviceObjects::extended_resources`] that no device plugin provides.
+/// The claim that a pod needs on a node for the resources of [`DeviceObjects::class_backed_resources`] that no device plugin provides.
 pub fn extended_claim_for_node(
     pod: &Pod,
     node: &SchedulerNode,

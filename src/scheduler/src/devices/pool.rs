@@ -59,7 +59,7 @@ pub(super) struct PoolContent {
 pub(super) struct PoolDevice {
     slice: Arc<ResourceSlice>,
     index: usize,
-    selectable: OnceLock<SelectableDevice>,
+    selector_input: OnceLock<SelectableDevice>,
 }
 
 impl PoolDevice {
@@ -68,13 +68,13 @@ impl PoolDevice {
     }
 
     /// The nodes that can access the device.
-    pub(super) fn nodes(&self) -> &NodeSelection {
+    pub(super) fn node_selection(&self) -> &NodeSelection {
         self.slice.node_selection_for(self.spec())
     }
 
     /// The device as the input of CEL selectors.
-    pub(super) fn selectable(&self) -> &SelectableDevice {
-        self.selectable.get_or_init(|| {
+    pub(super) fn selector_input(&self) -> &SelectableDevice {
+        self.selector_input.get_or_init(|| {
             let d = self.spec();
             let attributes = d.attributes.iter().map(|(n, a)| (n.as_str(), json!(a)));
             let capacity = d.capacity.iter();
@@ -100,7 +100,7 @@ impl Pool {
     }
 
     /// Whether a slice or a device is for this node.
-    pub(super) fn serves(&self, node: &ObjectMeta) -> bool {
+    pub(super) fn is_available_on(&self, node: &ObjectMeta) -> bool {
         self.content().slices.iter().map(|s| &s.spec).any(|s| {
             s.nodes.matches(node)
                 || s.per_device_node_selection && s.devices.iter().any(|d| d.nodes.matches(node))
@@ -124,7 +124,7 @@ impl PoolContent {
             devices.extend((0..slice.spec.devices.len()).map(|index| PoolDevice {
                 slice: slice.clone(),
                 index,
-                selectable: OnceLock::new(),
+                selector_input: OnceLock::new(),
             }));
             for set in &slice.spec.shared_counters {
                 let values = set.counters.iter().map(|(n, c)| (n.clone(), c.value.0));

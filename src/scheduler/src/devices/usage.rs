@@ -12,11 +12,11 @@ use super::pool::PoolId;
 pub(super) struct SingleDeviceUsage {
     /// The number of allocations of the whole device. It is 2 while the scheduler's assumed (not yet written)
     /// allocation and the one in the claim's status overlap.
-    pub(super) exclusive: usize,
+    pub(super) exclusive_allocations: usize,
     /// The number of allocations of a share.
-    pub(super) shares: usize,
+    pub(super) shared_allocations: usize,
     /// The sum of the shares, by the name of the capacity.
-    pub(super) consumed: BTreeMap<String, Quantity>,
+    pub(super) consumed_capacity: BTreeMap<String, Quantity>,
 }
 
 /// The devices that are in use, by pool and name.
@@ -33,12 +33,15 @@ impl DeviceUsage {
             let pool = self.0.entry(PoolId::new(&d.driver, &d.pool)).or_default();
             let used = pool.entry(d.device.clone()).or_default();
             if d.is_exclusive() {
-                used.exclusive += 1;
+                used.exclusive_allocations += 1;
             } else {
-                used.shares += 1;
+                used.shared_allocations += 1;
             }
             for (name, amount) in &d.consumed_capacity {
-                let sum = used.consumed.entry(name.clone()).or_insert(Quantity::ZERO);
+                let sum = used
+                    .consumed_capacity
+                    .entry(name.clone())
+                    .or_insert(Quantity::ZERO);
                 *sum = *sum + amount.0;
             }
         }
@@ -51,16 +54,16 @@ impl DeviceUsage {
             let pool = self.0.get_mut(&id).expect("the device was added");
             let used = pool.get_mut(&d.device).expect("the device was added");
             if d.is_exclusive() {
-                used.exclusive -= 1;
+                used.exclusive_allocations -= 1;
             } else {
-                used.shares -= 1;
+                used.shared_allocations -= 1;
             }
             for (name, amount) in &d.consumed_capacity {
-                if let Some(sum) = used.consumed.get_mut(name) {
+                if let Some(sum) = used.consumed_capacity.get_mut(name) {
                     *sum = *sum - amount.0;
                 }
             }
-            if used.exclusive + used.shares == 0 {
+            if used.exclusive_allocations + used.shared_allocations == 0 {
                 pool.remove(&d.device);
             }
             if pool.is_empty() {

@@ -63,7 +63,7 @@ fn allocation_of<'a>(
     claim: &'a ResourceClaim,
     objects: &'a DeviceObjects,
 ) -> Option<&'a AllocationResult> {
-    let assumed = || objects.assumed(claim).map(|a| &a.result);
+    let assumed = || objects.assumed_allocation(claim).map(|a| &a.result);
     claim.status.allocation.as_ref().or_else(assumed)
 }
 
@@ -72,7 +72,7 @@ fn allocation_of<'a>(
 pub struct PreFilterState {
     claims: Vec<Arc<ResourceClaim>>,
     /// The extended resources that are backed by a DeviceClass, each with the name of its class.
-    extended: Vec<(String, String)>,
+    extended_resources: Vec<(String, String)>,
     progress: Mutex<Progress>,
 }
 
@@ -80,9 +80,9 @@ pub struct PreFilterState {
 struct Progress {
     work_left: u64,
     /// The first error of a claim or a class.
-    failure: Option<String>,
+    first_error: Option<String>,
     /// The score or the rejection of each filtered node, by its index. Other pods do not change it, so that preemption reuses it.
-    nodes: HashMap<usize, Result<i64, Rejection>>,
+    node_results: HashMap<usize, Result<i64, Rejection>>,
 }
 
 impl PreFilterState {
@@ -91,12 +91,13 @@ impl PreFilterState {
     /// # Errors
     /// A claim or a class is missing, or a claim cannot be used now.
     pub fn new(pod: &Pod, objects: &DeviceObjects) -> Result<Option<PreFilterState>, Rejection> {
-        let reject = |reason: String| Rejection::for_pod(Plugin::DynamicResources, reason);
+        let reject =
+            |reason: String| Rejection::unresolvable_with_message(Plugin::DynamicResources, reason);
         let claims = claims_of(pod, objects).map_err(reject)?;
-        if objects.leftover_claim(pod).is_some() {
+        if objects.leftover_extended_claim(pod).is_some() {
             return Err(reject("cannot schedule extended resource claim".into()));
         }
-        let extended = objects.extended_resources(pod);
+        let extended = objects.class_backed_resources(pod);
         if claims.is_empty() && extended.is_empty() {
             return Ok(None);
         }
@@ -104,7 +105,10 @@ impl PreFilterState {
             if !claim.can_be_reserved() && !claim.is_reserved_for(&pod.metadata.uid) {
                 return Err(reject("resourceclaim in use".into()));
             }
-            if objects.assumed(claim).is_some_and(|a| a.writer.is_some()) {
+            if objects
+                .assumed_allocation(claim)
+                .is_some_and(|a| a.binding_pod_uid.is_some())
+            {
                 let key = claim.metadata.key();
                 let why = format!("resource claim {key} is in the process of being allocated");
                 return Err(reject(why));
@@ -123,19 +127,19 @@ impl PreFilterState {
         }
         let progress = Mutex::new(Progress {
             work_left: POD_WORK_MAX,
-            failure: None,
-            nodes: HashMap::new(),
+            first_error: None,
+            node_results: HashMap::new(),
         });
         Ok(Some(PreFilterState {
             claims,
-            extended,
+            extended_resources: extended,
             progress,
         }))
     }
 
     /// The extended resources for which the pod gets a claim on a node.
     pub fn claimed_resources(&self, node: &SchedulerNode) -> impl Iterator<Item = &String> {
-        let resources = self.extended.iter().map(|(resource, _)| resource);
+        let resources = self.extended_resources.iter().map(|(resource, _)| resource);
         resources.filter(move |r| !extended::has_device_plugin_for(node, r))
     }
 
@@ -152,24 +156,25 @@ impl PreFilterState {
     ) -> Result<(), Rejection> {
         let Progress {
             work_left,
-            failure,
-            nodes,
+            first_error: failure,
+            node_results: nodes,
         } = &mut *self.progress.lock();
         let result = nodes.entry(index).or_insert_with(|| {
             let granted = (*work_left).clamp(NODE_WORK_MIN, NODE_WORK_MAX);
             let mut node_work_left = granted;
             let mut claims = self.claims.clone();
             claims.extend(
-                extended::extended_claim_for_node(pod, node, &self.extended)
+                extended::extended_claim_for_node(pod, node, &self.extended_resources)
                     .map(|e| Arc::new(e.claim)),
             );
-            let allocations = allocations(&claims, node, objects, &mut node_work_left);
+            let allocations =
+                existing_or_new_allocations(&claims, node, objects, &mut node_work_left);
             *work_left = work_left.saturating_sub(granted - node_work_left);
             let allocations = allocations.map_err(|e| {
-                if let AllocationError::Undecidable(why) = &e {
+                if let AllocationError::InvalidClaimOrClass(why) = &e {
                     failure.get_or_insert_with(|| why.clone());
                 }
-                Rejection::for_pod(Plugin::DynamicResources, e.to_string())
+                Rejection::unresolvable_with_message(Plugin::DynamicResources, e.to_string())
             })?;
             Ok(self
                 .claims
@@ -182,15 +187,18 @@ impl PreFilterState {
     }
 
     /// The rejection of the pod if a selector has failed on a node. Skipping such nodes would hide the error.
-    pub fn failure(&self) -> Option<Rejection> {
-        let why = self.progress.lock().failure.clone()?;
+    pub fn pod_rejection(&self) -> Option<Rejection> {
+        let why = self.progress.lock().first_error.clone()?;
         let reason = format!("running \"DynamicResources\" filter plugin: {why}");
-        Some(Rejection::for_pod(Plugin::DynamicResources, reason))
+        Some(Rejection::unresolvable_with_message(
+            Plugin::DynamicResources,
+            reason,
+        ))
     }
 
     /// The score of a node that has passed the filter.
     pub fn score(&self, index: usize) -> i64 {
-        match self.progress.lock().nodes.get(&index) {
+        match self.progress.lock().node_results.get(&index) {
             Some(Ok(score)) => *score,
             _ => 0,
         }
@@ -211,7 +219,7 @@ fn score(claim: &ResourceClaim, allocation: &AllocationResult) -> i64 {
 }
 
 /// The existing or new allocations of the claims on a node, in the order of the claims.
-fn allocations(
+fn existing_or_new_allocations(
     claims: &[Arc<ResourceClaim>],
     node: &SchedulerNode,
     objects: &DeviceObjects,
@@ -222,7 +230,7 @@ fn allocations(
         .flatten()
         .all(|a| a.is_available_on(&node.metadata))
     {
-        return Err(AllocationError::NotAvailable);
+        return Err(AllocationError::NotAvailableOnNode);
     }
     let unallocated = claims.iter().zip(existing()).filter(|(_, a)| a.is_none());
     let unallocated: Vec<&ResourceClaim> = unallocated.map(|(c, _)| &**c).collect();
@@ -249,10 +257,12 @@ pub struct NewAllocations {
 /// Allocates the claims of a pod on a node that has passed the filter.
 pub fn new_allocations(pod: &Pod, node: &SchedulerNode, objects: &DeviceObjects) -> NewAllocations {
     let mut claims = claims_of(pod, objects).unwrap_or_default();
-    let extended = extended::extended_claim_for_node(pod, node, &objects.extended_resources(pod));
+    let extended =
+        extended::extended_claim_for_node(pod, node, &objects.class_backed_resources(pod));
     claims.extend(extended.as_ref().map(|e| Arc::new(e.claim.clone())));
     let mut work_left = NODE_WORK_MAX;
-    let found = allocations(&claims, node, objects, &mut work_left).unwrap_or_default();
+    let found =
+        existing_or_new_allocations(&claims, node, objects, &mut work_left).unwrap_or_default();
     let allocated = claims.into_iter().zip(found);
     let claims = allocated
         .filter(|(c, _)| c.status.allocation.is_none())
@@ -262,12 +272,12 @@ pub fn new_allocations(pod: &Pod, node: &SchedulerNode, objects: &DeviceObjects)
 
 /// Finds a claim whose allocation has excluded a node for the pod, and that no other pod has reserved (upstream's `PostFilter`).
 /// Deallocating it may make the pod fit.
-pub fn claim_to_release(
+pub fn claim_to_deallocate(
     pod: &Pod,
     rejections: &[(usize, Rejection)],
     cache: &SchedulerCache,
 ) -> Option<Arc<ResourceClaim>> {
-    if let Some(leftover) = cache.devices.leftover_claim(pod) {
+    if let Some(leftover) = cache.devices.leftover_extended_claim(pod) {
         return Some(leftover.clone()).filter(|c| !c.metadata.is_deleting());
     }
     let claims = claims_of(pod, &cache.devices).ok()?;
@@ -276,9 +286,9 @@ pub fn claim_to_release(
         let rejected = rejections.iter();
         let rejected = rejected.filter(|(_, r)| r.plugin == Plugin::DynamicResources);
         let mut nodes = rejected.filter_map(|(index, _)| cache.node_at(*index).node.as_ref());
-        let is_in_the_way = |a: &AllocationResult| nodes.any(|n| !a.is_available_on(&n.metadata));
+        let excludes_a_node = |a: &AllocationResult| nodes.any(|n| !a.is_available_on(&n.metadata));
         (status.reserved_for.is_empty() || claim.is_reserved_for(&pod.metadata.uid))
-            && status.allocation.as_ref().is_some_and(is_in_the_way)
+            && status.allocation.as_ref().is_some_and(excludes_a_node)
     })
 }
 

@@ -14,14 +14,14 @@ const BYTES_MAX_PER_CONTAINER: i64 = 1000 * MEBIBYTE;
 pub fn score(pod: &Pod, nodes: &[&NodeInfo], cache: &SchedulerCache) -> Vec<i64> {
     // Only images that some node has can score.
     let images = pod
-        .images
+        .image_hashes
         .iter()
         .map(|hash| (*hash, cache.nodes_with_image(*hash)));
     let images: Vec<(u64, i64)> = images.filter(|(_, nodes)| *nodes > 0).collect();
     if images.is_empty() {
         return vec![0; nodes.len()];
     }
-    let all_nodes = cache.order().len();
+    let all_nodes = cache.node_order().len();
     let score_node = |info: &&NodeInfo| {
         let Some(node) = &info.node else {
             return 0;
@@ -30,7 +30,7 @@ pub fn score(pod: &Pod, nodes: &[&NodeInfo], cache: &SchedulerCache) -> Vec<i64>
             let bytes = node.image_bytes(*hash).unwrap_or(0);
             weighted_bytes(bytes, *nodes_with_image, all_nodes)
         });
-        scaled(sum.sum(), pod.containers)
+        score_from_bytes(sum.sum(), pod.container_count)
     };
     nodes.iter().map(score_node).collect()
 }
@@ -46,7 +46,7 @@ fn weighted_bytes(bytes: i64, nodes_with_image: i64, all_nodes: usize) -> i64 {
     (bytes as f64 * (nodes_with_image as f64 / all_nodes as f64)) as i64
 }
 
-fn scaled(bytes: i64, containers: usize) -> i64 {
+fn score_from_bytes(bytes: i64, containers: usize) -> i64 {
     let containers = i64::try_from(containers).unwrap_or(i64::MAX);
     let bytes_max = BYTES_MAX_PER_CONTAINER.saturating_mul(containers);
     if bytes_max <= BYTES_MIN {
@@ -59,7 +59,7 @@ fn scaled(bytes: i64, containers: usize) -> i64 {
 mod tests {
     use serde_json::json;
 
-    use super::super::testing::{cluster, node, pod};
+    use super::super::testing::{cache_with, node, pod};
     use super::*;
     use crate::node::{NodeImage, SchedulerNode};
     use crate::volumes::image_hash;
@@ -82,7 +82,7 @@ mod tests {
             with("c", &[("db:1", 1000)]),
             with("d", &[]),
         ];
-        let c = cluster(nodes, vec![]);
+        let c = cache_with(nodes, vec![]);
         let infos: Vec<&NodeInfo> = c.nodes().map(|(_, i)| i).collect();
         let scores_for = |image: &str| {
             let spec = json!({"containers": [{"image": image}]});

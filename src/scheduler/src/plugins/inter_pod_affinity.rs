@@ -17,31 +17,34 @@ use crate::pod::Pod;
 struct CountedTerms {
     filter: PodFilter,
     /// The pods that the filter counts, for the topology key of each term.
-    pods: Vec<DomainCounts>,
+    counts_by_term: Vec<DomainCounts>,
 }
 
 impl CountedTerms {
     fn new(terms: &[PodAffinityTerm], pod: &Pod, cache: &SchedulerCache) -> CountedTerms {
         let filter = PodFilter {
-            selectors: terms.iter().map(|t| selector(t, pod, cache)).collect(),
-            controller: None,
+            selectors: terms
+                .iter()
+                .map(|t| pod_selector_of(t, pod, cache))
+                .collect(),
+            controller_uid: None,
             includes_terminating: true,
         };
         let matching = cache.count_pods(&filter);
         let count = |term: &PodAffinityTerm| {
-            let mut pods = DomainCounts::new(cache.domains(&term.topology_key));
+            let mut pods = DomainCounts::new(cache.topology_domains(&term.topology_key));
             matching.iter().for_each(|(node, n)| pods.add(node, n));
             pods
         };
         CountedTerms {
-            pods: terms.iter().map(count).collect(),
+            counts_by_term: terms.iter().map(count).collect(),
             filter,
         }
     }
 
     fn count_pod(&mut self, other: &Pod, node: usize, n: i64) {
         if self.filter.matches(other) {
-            for pods in &mut self.pods {
+            for pods in &mut self.counts_by_term {
                 pods.add(node, n);
             }
         }
@@ -76,9 +79,10 @@ impl PreFilterState {
                 .map(|t| CountedTerms::new(std::slice::from_ref(t), pod, cache))
                 .collect(),
         };
-        for (term, owners) in cache.terms_matching(pod) {
+        for (term, owners) in cache.affinity_terms_selecting(pod) {
             if term.kind == TermKind::RequiredAntiAffinity {
-                let pods = domains_of(&mut out.existing_anti_affinity, &term.topology_key, cache);
+                let pods =
+                    counts_for_key(&mut out.existing_anti_affinity, &term.topology_key, cache);
                 owners.iter().for_each(|(node, n)| pods.add(node, n));
             }
         }
@@ -109,7 +113,7 @@ impl PreFilterState {
         let namespace = cache.namespace_labels(&pod.metadata.namespace);
         for term in ExistingTerm::for_pod(other) {
             if term.kind == TermKind::RequiredAntiAffinity && term.matches(pod, namespace) {
-                domains_of(&mut self.existing_anti_affinity, &term.topology_key, cache)
+                counts_for_key(&mut self.existing_anti_affinity, &term.topology_key, cache)
                     .add(node, n);
             }
         }
@@ -120,13 +124,13 @@ impl PreFilterState {
     pub fn filter(&self, node: usize) -> Result<(), Rejection> {
         let has_pods = |pods: &DomainCounts| pods.count_in_domain_of(node).is_some_and(|n| n > 0);
         if let Some(affinity) = &self.affinity
-            && !affinity.pods.iter().all(has_pods)
+            && !affinity.counts_by_term.iter().all(has_pods)
         {
             // The first pod of a group with affinity to itself has no other pod to match.
             let is_first = self.matches_itself
-                && affinity.pods.iter().all(|p| p.sum() == 0)
+                && affinity.counts_by_term.iter().all(|p| p.sum() == 0)
                 && affinity
-                    .pods
+                    .counts_by_term
                     .iter()
                     .all(|p| p.count_in_domain_of(node).is_some());
             if !is_first {
@@ -137,7 +141,7 @@ impl PreFilterState {
         if self
             .anti_affinity
             .iter()
-            .flat_map(|t| &t.pods)
+            .flat_map(|t| &t.counts_by_term)
             .any(has_pods)
         {
             let text = "node(s) didn't match pod anti-affinity rules";
@@ -152,7 +156,7 @@ impl PreFilterState {
 }
 
 /// Returns the counters for a topology key, and creates them if they are missing.
-fn domains_of<'a>(
+fn counts_for_key<'a>(
     counters: &'a mut Vec<DomainCounts>,
     key: &str,
     cache: &SchedulerCache,
@@ -161,14 +165,14 @@ fn domains_of<'a>(
         .iter()
         .position(|d| d.key() == key)
         .unwrap_or_else(|| {
-            counters.push(DomainCounts::new(cache.domains(key)));
+            counters.push(DomainCounts::new(cache.topology_domains(key)));
             counters.len() - 1
         });
     &mut counters[index]
 }
 
 /// The pods that a term of `owner` selects.
-fn selector(term: &PodAffinityTerm, owner: &Pod, cache: &SchedulerCache) -> PodSelector {
+fn pod_selector_of(term: &PodAffinityTerm, owner: &Pod, cache: &SchedulerCache) -> PodSelector {
     let by_labels = &term.namespace_selector.0;
     let namespaces = if by_labels.is_everything() {
         Namespaces::All
@@ -210,24 +214,24 @@ pub fn score(
         .flat_map(|(sign, all)| all.iter().map(move |t| (sign, t)))
     {
         let filter = PodFilter {
-            selectors: vec![selector(&term.pod_affinity_term, pod, cache)],
-            controller: None,
+            selectors: vec![pod_selector_of(&term.pod_affinity_term, pod, cache)],
+            controller_uid: None,
             includes_terminating: true,
         };
-        let counts = domains_of(&mut weights, &term.pod_affinity_term.topology_key, cache);
+        let counts = counts_for_key(&mut weights, &term.pod_affinity_term.topology_key, cache);
         for (node, n) in cache.count_pods(&filter).iter() {
             counts.add(node, sign * term.weight * n);
         }
     }
     if has_preferred || !profile.ignores_preferred_terms_of_existing_pods {
-        for (term, owners) in cache.terms_matching(pod) {
+        for (term, owners) in cache.affinity_terms_selecting(pod) {
             let weight = match term.kind {
                 TermKind::RequiredAntiAffinity => 0,
                 TermKind::RequiredAffinity => profile.hard_pod_affinity_weight,
                 TermKind::Preferred(weight) => weight,
             };
             if weight != 0 {
-                let counts = domains_of(&mut weights, &term.topology_key, cache);
+                let counts = counts_for_key(&mut weights, &term.topology_key, cache);
                 owners
                     .iter()
                     .for_each(|(node, n)| counts.add(node, weight * n));
@@ -243,7 +247,7 @@ pub fn score(
             .filter_map(|w| w.count_in_domain_of(i.index))
             .sum::<i64>()
     };
-    scaled(&nodes.iter().map(sum).collect::<Vec<i64>>())
+    normalize_min_max(&nodes.iter().map(sum).collect::<Vec<i64>>())
 }
 
 /// Scales sums so that the lowest becomes 0 and the highest [`SCORE_MAX`].
@@ -252,7 +256,7 @@ pub fn score(
     clippy::cast_possible_truncation,
     reason = "sums of weights are small"
 )]
-fn scaled(sums: &[i64]) -> Vec<i64> {
+fn normalize_min_max(sums: &[i64]) -> Vec<i64> {
     let lowest = sums.iter().copied().min().unwrap_or(0);
     let range = sums.iter().copied().max().unwrap_or(0) - lowest;
     let scale = |sum: &i64| {
@@ -271,11 +275,11 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     let selects = |terms: &[PodAffinityTerm], owner: &Pod, other: &Pod| {
         let matches = |t: &PodAffinityTerm| {
             // Namespace selectors are not resolved here: they may select the other pod.
-            let is_elsewhere = t.namespace_selector.0 == Selector::nothing()
+            let is_in_other_namespace = t.namespace_selector.0 == Selector::nothing()
                 && !t.namespaces.contains(&other.metadata.namespace)
                 && (!t.namespaces.is_empty()
                     || other.metadata.namespace != owner.metadata.namespace);
-            !is_elsewhere
+            !is_in_other_namespace
                 && t.merged_selector(&owner.metadata.labels)
                     .matches(&other.metadata.labels)
         };
@@ -312,11 +316,11 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::super::testing::{cluster, fits, node, pod};
+    use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
     use crate::node::SchedulerNode;
 
-    fn zoned(name: &str, zone: &str) -> SchedulerNode {
+    fn node_in_zone(name: &str, zone: &str) -> SchedulerNode {
         node(name, &json!({"zone": zone}), &json!({}))
     }
 
@@ -335,23 +339,23 @@ mod tests {
 
     #[test]
     fn affinity_and_anti_affinity_reject_nodes() {
-        let nodes = || vec![zoned("n1", "a"), zoned("n2", "b")];
-        let c = cluster(
+        let nodes = || vec![node_in_zone("n1", "a"), node_in_zone("n2", "b")];
+        let c = cache_with(
             nodes(),
             vec![(pod("db", &json!({"app": "db"}), &json!({})), "n1")],
         );
         assert_eq!(
-            fits(&pod_with("p", "web", "podAffinity", &term("db")), &c),
+            fits_by_node(&pod_with("p", "web", "podAffinity", &term("db")), &c),
             [true, false]
         );
         assert_eq!(
-            fits(&pod_with("p", "web", "podAntiAffinity", &term("db")), &c),
+            fits_by_node(&pod_with("p", "web", "podAntiAffinity", &term("db")), &c),
             [false, true]
         );
         let existing = pod_with("db", "db", "podAntiAffinity", &term("web"));
-        let c = cluster(nodes(), vec![(existing, "n2")]);
+        let c = cache_with(nodes(), vec![(existing, "n2")]);
         assert_eq!(
-            fits(&pod("p", &json!({"app": "web"}), &json!({})), &c),
+            fits_by_node(&pod("p", &json!({"app": "web"}), &json!({})), &c),
             [true, false],
             "the anti-affinity of an existing pod also rejects nodes"
         );
@@ -359,16 +363,16 @@ mod tests {
 
     #[test]
     fn the_first_pod_of_a_group_needs_a_node_with_the_topology_key() {
-        let c = cluster(
-            vec![zoned("n1", "a"), node("n2", &json!({}), &json!({}))],
+        let c = cache_with(
+            vec![node_in_zone("n1", "a"), node("n2", &json!({}), &json!({}))],
             vec![],
         );
         assert_eq!(
-            fits(&pod_with("p", "x", "podAffinity", &term("x")), &c),
+            fits_by_node(&pod_with("p", "x", "podAffinity", &term("x")), &c),
             [true, false]
         );
         assert_eq!(
-            fits(&pod_with("p", "x", "podAffinity", &term("y")), &c),
+            fits_by_node(&pod_with("p", "x", "podAffinity", &term("y")), &c),
             [false, false]
         );
     }
@@ -377,18 +381,24 @@ mod tests {
     fn namespaces_are_selected_by_their_labels() {
         let mut other = pod("db", &json!({"app": "db"}), &json!({}));
         other.metadata.namespace = "other".into();
-        let mut c = cluster(vec![zoned("n1", "a")], vec![(other, "n1")]);
+        let mut c = cache_with(vec![node_in_zone("n1", "a")], vec![(other, "n1")]);
         c.set_namespace("other", Some([("team".to_owned(), "t".to_owned())].into()));
         let mut t = term("db");
-        assert_eq!(fits(&pod_with("p", "x", "podAffinity", &t), &c), [false]);
+        assert_eq!(
+            fits_by_node(&pod_with("p", "x", "podAffinity", &t), &c),
+            [false]
+        );
         t["namespaceSelector"] = json!({"matchLabels": {"team": "t"}});
-        assert_eq!(fits(&pod_with("p", "x", "podAffinity", &t), &c), [true]);
+        assert_eq!(
+            fits_by_node(&pod_with("p", "x", "podAffinity", &t), &c),
+            [true]
+        );
     }
 
     #[test]
     fn preferred_terms_score_nodes() {
-        let c = cluster(
-            vec![zoned("n1", "a"), zoned("n2", "b")],
+        let c = cache_with(
+            vec![node_in_zone("n1", "a"), node_in_zone("n2", "b")],
             vec![(pod("db", &json!({"app": "db"}), &json!({})), "n2")],
         );
         let list = json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 5, "podAffinityTerm": term("db")}]});
@@ -402,8 +412,8 @@ mod tests {
         let web = pod("w", &json!({"app": "web"}), &json!({}));
         for (kind, want) in [("podAffinity", [0, 100]), ("podAntiAffinity", [0, 0])] {
             let existing = pod_with("db", "db", kind, &term("web"));
-            let c = cluster(
-                vec![zoned("n1", "a"), zoned("n2", "b")],
+            let c = cache_with(
+                vec![node_in_zone("n1", "a"), node_in_zone("n2", "b")],
                 vec![(existing, "n2")],
             );
             assert_eq!(scores(&web, &c), want, "{kind}");

@@ -12,7 +12,10 @@ use crate::pod::Pod;
 pub fn pre_filter(pod: &Pod) -> Result<(), Rejection> {
     if node_names(pod).is_some_and(|names| names.is_empty()) {
         let text = "pod affinity terms conflict".to_owned();
-        return Err(Rejection::for_pod(Plugin::NodeAffinity, text));
+        return Err(Rejection::unresolvable_with_message(
+            Plugin::NodeAffinity,
+            text,
+        ));
     }
     Ok(())
 }
@@ -59,7 +62,7 @@ pub fn filter(pod: &Pod, node: &SchedulerNode, profile: &Profile) -> Result<(), 
 }
 
 /// Whether every node matches.
-pub fn matches_all(pod: &Pod) -> bool {
+pub fn matches_all_nodes(pod: &Pod) -> bool {
     pod.spec.node_selector.is_empty() && pod.spec.affinity.node_affinity.required.is_none()
 }
 
@@ -86,7 +89,7 @@ pub fn score(pod: &Pod, node: &SchedulerNode, profile: &Profile) -> i64 {
 pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     // A pod without its own affinity was rejected by the profile's affinity.
     event.is_node_newly_accepted(|n| matches(pod, n))
-        || (matches_all(pod) && event.changes_node_labels())
+        || (matches_all_nodes(pod) && event.changes_node_labels())
 }
 
 #[cfg(test)]
@@ -142,8 +145,8 @@ mod tests {
         let has = |key: &str| json!({"matchExpressions": [{"key": key, "operator": "Exists"}]});
         assert!(filter(&requiring(&json!([has("x"), has("a")])), &n).is_ok());
         assert!(filter(&requiring(&json!([{}])), &n).is_err());
-        let picky = pod("p", &json!({}), &json!({"nodeSelector": {"a": "c"}}));
-        assert!(filter(&picky, &n).is_err());
+        let with_other_selector = pod("p", &json!({}), &json!({"nodeSelector": {"a": "c"}}));
+        assert!(filter(&with_other_selector, &n).is_err());
     }
 
     #[test]

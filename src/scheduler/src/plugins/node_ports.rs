@@ -32,17 +32,17 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::super::testing::{empty, node, pod};
+    use super::super::testing::{node, node_without_pods, pod};
     use super::*;
 
-    fn with(port: &Value) -> Pod {
+    fn pod_with_port(port: &Value) -> Pod {
         pod("p", &json!({}), &json!({"containers": [{"ports": [port]}]}))
     }
 
     #[test]
     fn ports_conflict_by_address_protocol_and_number() {
-        let (_, mut info) = empty(node("n", &json!({}), &json!({})));
-        info.add(Arc::new(with(
+        let (_, mut info) = node_without_pods(node("n", &json!({}), &json!({})));
+        info.add(Arc::new(pod_with_port(
             &json!({"hostPort": 80, "hostIP": "10.0.0.1"}),
         )));
         for (port, free) in [
@@ -54,7 +54,7 @@ mod tests {
             (json!({"hostPort": 81}), true),
             (json!({"containerPort": 80}), true),
         ] {
-            assert_eq!(filter(&with(&port), &info).is_ok(), free, "{port}");
+            assert_eq!(filter(&pod_with_port(&port), &info).is_ok(), free, "{port}");
         }
     }
 }

@@ -9,17 +9,17 @@ use crate::resources::Resources;
 
 /// Scores a node from 50, if the pod makes the fractions less balanced, to 100. A pod without requests scores 0.
 pub fn score(pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> i64 {
-    let (want, used) = (&pod.spec.request, &info.requested);
-    if want.milli_cpu == 0 && want.memory_bytes == 0 {
+    let (request, used) = (&pod.spec.request, &info.requested);
+    if request.milli_cpu == 0 && request.memory_bytes == 0 {
         return 0;
     }
     let with_pod = balance(
-        used.milli_cpu + want.milli_cpu,
-        used.memory_bytes + want.memory_bytes,
+        used.milli_cpu + request.milli_cpu,
+        used.memory_bytes + request.memory_bytes,
         &node.allocatable,
     );
-    let without = balance(used.milli_cpu, used.memory_bytes, &node.allocatable);
-    SCORE_MAX / 2 + (SCORE_MAX / 2 + with_pod - without) / 2
+    let without_pod = balance(used.milli_cpu, used.memory_bytes, &node.allocatable);
+    SCORE_MAX / 2 + (SCORE_MAX / 2 + with_pod - without_pod) / 2
 }
 
 /// [`SCORE_MAX`] for equal shares of CPU and memory, and half of it for the greatest difference.
@@ -44,12 +44,12 @@ fn balance(milli_cpu: i64, memory_bytes: i64, allocatable: &Resources) -> i64 {
 mod tests {
     use serde_json::json;
 
-    use super::super::testing::{empty, node, pod};
+    use super::super::testing::{node, node_without_pods, pod};
     use super::*;
 
     #[test]
     fn a_pod_that_balances_the_use_has_a_higher_score() {
-        let (n, mut info) = empty(node("n", &json!({}), &json!({})));
+        let (n, mut info) = node_without_pods(node("n", &json!({}), &json!({})));
         let requesting = |cpu: &str, memory: &str| {
             pod(
                 "p",

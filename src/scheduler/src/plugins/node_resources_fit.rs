@@ -106,8 +106,8 @@ fn filter_with_reasons(
     }
     Err(Rejection {
         plugin: Plugin::NodeResourcesFit,
-        reasons: Reasons::Some(reasons),
-        is_resolvable,
+        reasons: Reasons::Many(reasons),
+        is_resolvable_by_preemption: is_resolvable,
     })
 }
 
@@ -119,7 +119,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
         // A DeviceClass may back an extended resource now.
         ClusterEvent::DevicesChanged => !pod.extended_requests.is_empty(),
         ClusterEvent::PodUpdated { old, new } => {
-            want.needs_any_of(&old.spec.request.excess(&new.spec.request))
+            want.needs_any_of(&old.spec.request.excess_over(&new.spec.request))
         }
         ClusterEvent::NodeChanged { old, new } => {
             // Classes are not resolved here: a DeviceClass may back any extended resource that the node has no device plugin for.
@@ -127,7 +127,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
             let claimed = resources.filter(|r| !has_device_plugin_for(new, r));
             let has_more = old.as_ref().is_none_or(|old| {
                 new.pods_max > old.pods_max
-                    || want.needs_any_of(&new.allocatable.excess(&old.allocatable))
+                    || want.needs_any_of(&new.allocatable.excess_over(&old.allocatable))
                     || claimed.clone().any(|r| has_device_plugin_for(old, r))
             });
             has_more && filter_ignoring_claimed(pod, new, &NodeInfo::default(), claimed).is_ok()
@@ -143,7 +143,7 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::json;
 
-    use super::super::testing::{empty, node, pod};
+    use super::super::testing::{node, node_without_pods, pod};
     use super::*;
 
     fn requesting(cpu: &str, memory: &str) -> Pod {
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn all_insufficient_resources_are_named() {
-        let (n, mut info) = empty(node("n", &json!({}), &json!({})));
+        let (n, mut info) = node_without_pods(node("n", &json!({}), &json!({})));
         info.add(Arc::new(requesting("3", "6Gi")));
         assert!(
             filter(&requesting("1", "2Gi"), &n, &info).is_ok(),
@@ -168,11 +168,11 @@ mod tests {
                 .iter()
                 .eq(["Insufficient cpu", "Insufficient memory"])
         );
-        assert!(r.is_resolvable);
+        assert!(r.is_resolvable_by_preemption);
         assert!(
             !filter(&requesting("5", "1"), &n, &info)
                 .expect_err("too much")
-                .is_resolvable
+                .is_resolvable_by_preemption
         );
         let gpu = pod(
             "p",
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn a_node_with_more_free_resources_has_a_higher_score() {
-        let (n, mut info) = empty(node("n", &json!({}), &json!({})));
+        let (n, mut info) = node_without_pods(node("n", &json!({}), &json!({})));
         let score = |p: &Pod, n: &SchedulerNode, i: &NodeInfo| {
             super::super::ScoringStrategy::default().score(p, n, i)
         };
@@ -223,7 +223,7 @@ mod tests {
         /// Pods that pass the filter one after the other never exceed the resources of the node.
         #[test]
         fn a_node_is_never_overcommitted(pods in prop::collection::vec((0_i64..3000, 0_i64..4096), 0..150)) {
-            let (n, mut info) = empty(node("n", &json!({}), &json!({})));
+            let (n, mut info) = node_without_pods(node("n", &json!({}), &json!({})));
             for (milli, mebi) in pods {
                 let p = requesting(&format!("{milli}m"), &format!("{mebi}Mi"));
                 let fits = filter(&p, &n, &info).is_ok();

@@ -1,6 +1,6 @@
 //! The plugin `NodeUnschedulable`: cordoned nodes only accept pods that tolerate the taint `node.kubernetes.io/unschedulable`.
 
-use kontiki_api::taints::{NO_SCHEDULE, Taint, UNSCHEDULABLE, tolerated};
+use kontiki_api::taints::{NO_SCHEDULE, Taint, UNSCHEDULABLE, is_tolerated};
 
 use super::{Plugin, Rejection};
 use crate::cluster_event::ClusterEvent;
@@ -17,7 +17,7 @@ pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
         effect: NO_SCHEDULE.into(),
         ..Taint::default()
     };
-    if tolerated(&pod.spec.tolerations, &taint) {
+    if is_tolerated(&pod.spec.tolerations, &taint) {
         return Ok(());
     }
     Err(Rejection::unresolvable(
@@ -42,7 +42,7 @@ mod tests {
     fn a_cordoned_node_only_accepts_tolerant_pods() {
         let n = node("n", &json!({}), &json!({"unschedulable": true}));
         assert!(filter(&pod("p", &json!({}), &json!({})), &n).is_err());
-        let bold = json!({"tolerations": [{"key": UNSCHEDULABLE, "operator": "Exists"}]});
-        assert!(filter(&pod("p", &json!({}), &bold), &n).is_ok());
+        let tolerating = json!({"tolerations": [{"key": UNSCHEDULABLE, "operator": "Exists"}]});
+        assert!(filter(&pod("p", &json!({}), &tolerating), &n).is_ok());
     }
 }

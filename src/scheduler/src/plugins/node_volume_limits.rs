@@ -28,7 +28,7 @@ impl PreFilterState {
         };
         let mut limits: HashMap<&str, usize> = HashMap::new();
         for (driver, _) in &self.0 {
-            if let Some(limit) = node.limit(driver) {
+            if let Some(limit) = node.volume_limit(driver) {
                 limits.insert(driver, limit);
             }
         }
@@ -67,7 +67,7 @@ fn volumes<'a>(pod: &'a Pod, storage: &'a StorageObjects) -> impl Iterator<Item 
 pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     match event {
         ClusterEvent::PodRemoved(removed) => !removed.spec.pvcs.is_empty(),
-        ClusterEvent::ClaimChanged(claim) => pod.uses_pvc(&claim.metadata),
+        ClusterEvent::PvcChanged(claim) => pod.uses_pvc(&claim.metadata),
         ClusterEvent::CsiChanged => true,
         _ => event.is_new_node(),
     }
@@ -79,7 +79,7 @@ mod tests {
 
     use serde_json::json;
 
-    use super::super::testing::{cluster, fits, node, pod};
+    use super::super::testing::{cache_with, fits_by_node, node, pod};
 
     #[test]
     fn volumes_are_counted_once_for_each_driver() {
@@ -89,7 +89,7 @@ mod tests {
             pod(name, &json!({}), &json!({"volumes": volumes}))
         };
         let nodes = ["limited", "free"].map(|n| node(n, &json!({}), &json!({})));
-        let mut c = cluster(nodes.into(), vec![]);
+        let mut c = cache_with(nodes.into(), vec![]);
         for name in ["a", "b", "c"] {
             let volume = json!({"metadata": {"name": name}, "spec": {"csi": {"driver": "d", "volumeHandle": name}}});
             let volume = serde_json::from_value(volume).expect("a volume");
@@ -102,14 +102,17 @@ mod tests {
         let limits = json!({"metadata": {"name": "limited"}, "spec": {"drivers": [{"name": "d", "allocatable": {"count": 2}}]}});
         let limits = serde_json::from_value(limits).expect("a CSINode");
         c.storage.csi.set_node(&Arc::new(limits), false);
-        assert_eq!(fits(&using("p", &["a", "b", "c"]), &c), [false, true]);
+        assert_eq!(
+            fits_by_node(&using("p", &["a", "b", "c"]), &c),
+            [false, true]
+        );
         c.assign(Arc::new(using("q", &["a"])), "limited");
-        assert_eq!(fits(&using("p", &["a", "b"]), &c), [true, true]);
-        assert_eq!(fits(&using("p", &["b", "c"]), &c), [false, true]);
+        assert_eq!(fits_by_node(&using("p", &["a", "b"]), &c), [true, true]);
+        assert_eq!(fits_by_node(&using("p", &["b", "c"]), &c), [false, true]);
         let attachment = json!({"metadata": {"name": "x"},
             "spec": {"attacher": "d", "nodeName": "limited", "source": {"persistentVolumeName": "c"}}});
         let attachment = serde_json::from_value(attachment).expect("a VolumeAttachment");
         c.storage.csi.set_attachment(&Arc::new(attachment), false);
-        assert_eq!(fits(&using("p", &["b"]), &c), [false, true]);
+        assert_eq!(fits_by_node(&using("p", &["b"]), &c), [false, true]);
     }
 }

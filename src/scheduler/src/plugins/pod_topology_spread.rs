@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
-use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, tolerated};
+use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, is_tolerated};
 use kontiki_api::well_known::HOSTNAME_LABEL;
 
 use super::Profile;
@@ -49,7 +49,7 @@ struct Constraint {
 impl Constraint {
     fn new(c: &TopologySpreadConstraint, filter: PodFilter, cache: &SchedulerCache) -> Constraint {
         Constraint {
-            domains: cache.domains(&c.topology_key),
+            domains: cache.topology_domains(&c.topology_key),
             max_skew: c.max_skew,
             min_domains: c.min_domains.unwrap_or(1),
             honors_affinity: c.node_affinity_policy.as_deref() != Some("Ignore"),
@@ -59,8 +59,8 @@ impl Constraint {
     }
 
     /// Whether pods count on every node that has the topology keys.
-    fn includes_all(&self, pod: &Pod) -> bool {
-        (!self.honors_affinity || node_affinity::matches_all(pod)) && !self.honors_taints
+    fn includes_all_nodes(&self, pod: &Pod) -> bool {
+        (!self.honors_affinity || node_affinity::matches_all_nodes(pod)) && !self.honors_taints
     }
 
     /// Whether pods on each node count, by the node's index.
@@ -72,11 +72,11 @@ impl Constraint {
             criteria.affinity.clone_from(required);
         }
         criteria.tolerations = self.honors_taints.then(|| spec.tolerations.clone());
-        let repels = |effect: &str| matches!(effect, NO_SCHEDULE | NO_EXECUTE);
+        let forbids_scheduling = |effect: &str| matches!(effect, NO_SCHEDULE | NO_EXECUTE);
         cache.nodes_matching_criteria(criteria, |node| {
-            let mut taints = node.taints.iter().filter(|t| repels(&t.effect));
+            let mut taints = node.taints.iter().filter(|t| forbids_scheduling(&t.effect));
             (!self.honors_affinity || node_affinity::matches(pod, node))
-                && (!self.honors_taints || taints.all(|t| tolerated(&spec.tolerations, t)))
+                && (!self.honors_taints || taints.all(|t| is_tolerated(&spec.tolerations, t)))
         })
     }
 
@@ -89,7 +89,7 @@ impl Constraint {
     }
 
     fn counts_nothing(&self) -> bool {
-        self.filter.controller.is_none()
+        self.filter.controller_uid.is_none()
             && self
                 .filter
                 .selectors
@@ -99,7 +99,7 @@ impl Constraint {
 }
 
 /// The constraints in `spec.topologySpreadConstraints` with this `whenUnsatisfiable`.
-fn own_constraints(pod: &Pod, when: &str, cache: &SchedulerCache) -> Vec<Constraint> {
+fn explicit_constraints(pod: &Pod, when: &str, cache: &SchedulerCache) -> Vec<Constraint> {
     let given = pod.spec.topology_spread_constraints.iter();
     let given = given.filter(|c| c.when_unsatisfiable == when);
     given
@@ -116,7 +116,7 @@ fn in_namespace(pod: &Pod, labels: Selector) -> PodFilter {
             namespaces: Namespaces::Named(vec![pod.metadata.namespace.clone()]),
             labels,
         }],
-        controller: None,
+        controller_uid: None,
         includes_terminating: false,
     }
 }
@@ -140,7 +140,7 @@ fn default_constraints(
         return Vec::new();
     }
     let filter = PodFilter {
-        controller: controller.map(|o| o.uid.clone()),
+        controller_uid: controller.map(|o| o.uid.clone()),
         ..in_namespace(pod, Selector::from_map(&labels))
     };
     let system_default = |(key, max_skew): (&str, i64)| TopologySpreadConstraint {
@@ -168,13 +168,13 @@ fn constraints(
     if pod.spec.topology_spread_constraints.is_empty() {
         default_constraints(pod, when, cache, profile)
     } else {
-        own_constraints(pod, when, cache)
+        explicit_constraints(pod, when, cache)
     }
 }
 
 /// Whether every node that has one of these topology keys has all of them. Then nodes do not have to be checked one by one.
 fn are_on_same_nodes(keys: &[Arc<TopologyDomains>], nodes: usize) -> bool {
-    keys.len() == 1 || keys.iter().all(|k| k.nodes() == nodes)
+    keys.len() == 1 || keys.iter().all(|k| k.labelled_node_count() == nodes)
 }
 
 /// A `DoNotSchedule` constraint with the number of pods in each domain.
@@ -184,20 +184,20 @@ struct CountedConstraint {
     /// Whether the constraint counts the pod itself.
     counts_itself: bool,
     /// The number of pods in each domain. `None` for a domain without an eligible node.
-    pods: Vec<Option<i64>>,
+    pods_by_domain: Vec<Option<i64>>,
     /// The lowest pod count of a domain, or 0 if there are fewer domains than `minDomains`.
-    lowest: i64,
+    pods_min: i64,
     /// Whether each node is eligible. `None` if every node with the topology key is eligible.
-    included: Option<Arc<[bool]>>,
+    eligible_nodes: Option<Arc<[bool]>>,
 }
 
 impl CountedConstraint {
     /// Adds `n` to the count of the node's domain, if the node is eligible.
     fn add(&mut self, node: usize, n: i64) {
-        let mut included = self.included.iter();
+        let mut included = self.eligible_nodes.iter();
         if included.all(|i| i.get(node) == Some(&true))
             && let Some(domain) = self.constraint.domains.domain_of(node)
-            && let Some(sum) = &mut self.pods[domain]
+            && let Some(sum) = &mut self.pods_by_domain[domain]
         {
             *sum += n;
         }
@@ -205,12 +205,12 @@ impl CountedConstraint {
 
     fn update_lowest(&mut self) {
         let (mut lowest, mut domains) = (i64::MAX, 0);
-        for n in self.pods.iter().flatten() {
+        for n in self.pods_by_domain.iter().flatten() {
             lowest = lowest.min(*n);
             domains += 1;
         }
         let has_enough = domains > 0 && domains >= self.constraint.min_domains;
-        self.lowest = if has_enough { lowest } else { 0 };
+        self.pods_min = if has_enough { lowest } else { 0 };
     }
 }
 
@@ -226,11 +226,11 @@ impl PreFilterState {
             return PreFilterState::default();
         }
         // A node counts only if it has all topology keys.
-        let nodes = cache.order();
+        let nodes = cache.node_order();
         let keys: Vec<Arc<TopologyDomains>> = required.iter().map(|c| c.domains.clone()).collect();
         let are_on_same_nodes = are_on_same_nodes(&keys, nodes.len());
         let count = |constraint: Constraint| {
-            let includes_all = constraint.includes_all(pod) && are_on_same_nodes;
+            let includes_all = constraint.includes_all_nodes(pod) && are_on_same_nodes;
             let included = (!includes_all).then(|| {
                 let included = constraint.included_nodes(pod, cache);
                 if are_on_same_nodes {
@@ -250,9 +250,9 @@ impl PreFilterState {
             let by_node = constraint.count(cache);
             let mut counted = CountedConstraint {
                 counts_itself: selector.matches(&pod.metadata.labels),
-                pods,
-                lowest: 0,
-                included,
+                pods_by_domain: pods,
+                pods_min: 0,
+                eligible_nodes: included,
                 constraint,
             };
             by_node.iter().for_each(|(node, n)| counted.add(node, n));
@@ -286,8 +286,8 @@ impl PreFilterState {
                     "node(s) didn't match pod topology spread constraints (missing required label)";
                 return Err(Rejection::unresolvable(Plugin::PodTopologySpread, text));
             };
-            let pods_in_domain = c.pods[domain].unwrap_or(0);
-            if pods_in_domain + i64::from(c.counts_itself) - c.lowest > c.constraint.max_skew {
+            let pods_in_domain = c.pods_by_domain[domain].unwrap_or(0);
+            if pods_in_domain + i64::from(c.counts_itself) - c.pods_min > c.constraint.max_skew {
                 let text = "node(s) didn't match pod topology spread constraints";
                 return Err(Rejection::unschedulable(Plugin::PodTopologySpread, text));
             }
@@ -323,7 +323,7 @@ pub fn score(
     let keys: Vec<Arc<TopologyDomains>> = preferred.iter().map(|c| c.domains.clone()).collect();
     let is_scored =
         |node: usize| !needs_all_keys || keys.iter().all(|d| d.domain_of(node).is_some());
-    let are_on_same_nodes = !needs_all_keys || are_on_same_nodes(&keys, cache.order().len());
+    let are_on_same_nodes = !needs_all_keys || are_on_same_nodes(&keys, cache.node_order().len());
     let scored: Vec<usize> = nodes
         .iter()
         .map(|i| i.index)
@@ -372,7 +372,7 @@ fn count_for_scores(
     let is_by_node = constraint.domains.key() == HOSTNAME_LABEL;
     let (pods, size);
     if is_by_node {
-        pods = by_node.by_index();
+        pods = by_node.to_dense_vec();
         size = scored.len();
     } else {
         let domains = &constraint.domains;
@@ -386,7 +386,7 @@ fn count_for_scores(
         }
         // Upstream counts the nodes without the label as one domain.
         size = is_candidate.iter().filter(|c| **c).count() + usize::from(lacks_label);
-        let includes_all = constraint.includes_all(pod) && are_on_same_nodes;
+        let includes_all = constraint.includes_all_nodes(pod) && are_on_same_nodes;
         let included = (!includes_all).then(|| constraint.included_nodes(pod, cache));
         let includes = |node: usize| {
             let mut included = included.iter();
@@ -457,10 +457,10 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::super::testing::{cluster, fits, node, pod};
+    use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
 
-    fn zoned(name: &str, zone: &str) -> SchedulerNode {
+    fn node_in_zone(name: &str, zone: &str) -> SchedulerNode {
         node(
             name,
             &json!({"zone": zone, HOSTNAME_LABEL: name}),
@@ -481,7 +481,7 @@ mod tests {
         )
     }
 
-    fn app(name: &str) -> Pod {
+    fn app_pod(name: &str) -> Pod {
         pod(name, &json!({"app": "x"}), &json!({}))
     }
 
@@ -493,57 +493,61 @@ mod tests {
     #[test]
     fn hard_constraints_limit_the_skew() {
         let unlabelled = node("n3", &json!({}), &json!({}));
-        let c = cluster(
-            vec![zoned("n1", "a"), zoned("n2", "b"), unlabelled],
-            vec![(app("q"), "n1")],
+        let c = cache_with(
+            vec![node_in_zone("n1", "a"), node_in_zone("n2", "b"), unlabelled],
+            vec![(app_pod("q"), "n1")],
         );
         let p = spread(DO_NOT_SCHEDULE, &json!({}));
-        assert_eq!(fits(&p, &c), [false, true, false]);
+        assert_eq!(fits_by_node(&p, &c), [false, true, false]);
         let state = PreFilterState::new(&p, &c, &Profile::default());
         assert!(
             !state
                 .filter(2)
                 .expect_err("the node has no zone label")
-                .is_resolvable
+                .is_resolvable_by_preemption
         );
         let few = spread(DO_NOT_SCHEDULE, &json!({"minDomains": 3}));
-        assert_eq!(fits(&few, &c), [false, true, false]);
+        assert_eq!(fits_by_node(&few, &c), [false, true, false]);
         let all = spread(DO_NOT_SCHEDULE, &json!({"labelSelector": {}}));
         assert_eq!(
-            fits(&all, &c),
+            fits_by_node(&all, &c),
             [true, true, false],
             "an empty selector counts no pods"
         );
     }
 
     #[test]
-    fn excluded_nodes_are_no_domains() {
+    fn excluded_nodes_do_not_form_domains() {
         let tainted = json!({"taints": [{"key": "k", "effect": "NoSchedule"}]});
         let empty = node("n3", &json!({"zone": "c"}), &tainted);
-        let nodes = vec![zoned("n1", "a"), zoned("n2", "b"), empty];
-        let pods = vec![(app("q"), "n1"), (app("r"), "n2")];
-        let c = cluster(nodes, pods);
+        let nodes = vec![node_in_zone("n1", "a"), node_in_zone("n2", "b"), empty];
+        let pods = vec![(app_pod("q"), "n1"), (app_pod("r"), "n2")];
+        let c = cache_with(nodes, pods);
         let ignoring = spread(DO_NOT_SCHEDULE, &json!({}));
-        assert_eq!(fits(&ignoring, &c), [false; 3], "the zone c has no pod");
+        assert_eq!(
+            fits_by_node(&ignoring, &c),
+            [false; 3],
+            "the zone c has no pod"
+        );
         let honoring = spread(DO_NOT_SCHEDULE, &json!({"nodeTaintsPolicy": "Honor"}));
-        assert_eq!(fits(&honoring, &c), [true, true, false]);
+        assert_eq!(fits_by_node(&honoring, &c), [true, true, false]);
         let selecting = |policy: &str| {
             let mut p = spread(DO_NOT_SCHEDULE, &json!({"nodeAffinityPolicy": policy}));
             p.spec.node_selector = [("zone".to_owned(), "a".to_owned())].into();
             p
         };
-        assert_eq!(fits(&selecting("Honor"), &c), [true, false, false]);
-        assert_eq!(fits(&selecting("Ignore"), &c), [false; 3]);
+        assert_eq!(fits_by_node(&selecting("Honor"), &c), [true, false, false]);
+        assert_eq!(fits_by_node(&selecting("Ignore"), &c), [false; 3]);
     }
 
     #[test]
     fn soft_constraints_prefer_the_domain_with_fewer_pods() {
-        let c = cluster(
-            vec![zoned("n1", "a"), zoned("n2", "b")],
-            vec![(app("q"), "n1"), (app("r"), "n1")],
+        let c = cache_with(
+            vec![node_in_zone("n1", "a"), node_in_zone("n2", "b")],
+            vec![(app_pod("q"), "n1"), (app_pod("r"), "n1")],
         );
         let p = spread(SCHEDULE_ANYWAY, &json!({}));
-        assert_eq!(fits(&p, &c), [true, true]);
+        assert_eq!(fits_by_node(&p, &c), [true, true]);
         let scores = scores(&p, &c);
         assert!(scores[1] > scores[0], "{scores:?}");
     }
@@ -551,36 +555,36 @@ mod tests {
     #[test]
     fn pods_of_a_controller_or_service_are_spread_over_hosts_by_default() {
         let owned = |name: &str, kind: &str| {
-            let mut p = app(name);
+            let mut p = app_pod(name);
             let owner = json!([{"apiVersion": "apps/v1", "kind": kind, "name": "rs", "uid": "u", "controller": true}]);
             p.metadata.owner_references = serde_json::from_value(owner).expect("owners");
             p
         };
-        let mut c = cluster(
-            vec![zoned("n1", "a"), zoned("n2", "a")],
+        let mut c = cache_with(
+            vec![node_in_zone("n1", "a"), node_in_zone("n2", "a")],
             vec![(owned("q", "ReplicaSet"), "n1")],
         );
         let spread = scores(&owned("p", "ReplicaSet"), &c);
         assert!(spread[1] > spread[0], "{spread:?}");
         assert_eq!(scores(&owned("p", "DaemonSet"), &c), [0, 0]);
-        assert_eq!(scores(&app("p"), &c), [0, 0]);
+        assert_eq!(scores(&app_pod("p"), &c), [0, 0]);
         let service = json!({"metadata": {"namespace": "ns", "name": "s"}, "spec": {"selector": {"app": "x"}}});
         let service = serde_json::from_value(service).expect("a Service");
         c.services.set(&service, false);
-        assert_eq!(scores(&app("p"), &c), spread);
+        assert_eq!(scores(&app_pod("p"), &c), spread);
         c.services.set(&service, true);
-        assert_eq!(scores(&app("p"), &c), [0, 0]);
+        assert_eq!(scores(&app_pod("p"), &c), [0, 0]);
     }
 
     #[test]
     fn match_label_keys_restrict_the_selector() {
         let versioned = |name: &str, v: &str| pod(name, &json!({"app": "x", "v": v}), &json!({}));
-        let c = cluster(
-            vec![zoned("n1", "a"), zoned("n2", "b")],
+        let c = cache_with(
+            vec![node_in_zone("n1", "a"), node_in_zone("n2", "b")],
             vec![(versioned("q", "1"), "n1")],
         );
         let mut p = spread(DO_NOT_SCHEDULE, &json!({"matchLabelKeys": ["v"]}));
         p.metadata.labels.insert("v".into(), "2".into());
-        assert_eq!(fits(&p, &c), [true, true]);
+        assert_eq!(fits_by_node(&p, &c), [true, true]);
     }
 }

@@ -131,12 +131,12 @@ mod tests {
 
     use serde_json::json;
 
-    use super::super::testing::{empty, node, pod};
+    use super::super::testing::{node, node_without_pods, pod};
     use super::*;
 
     #[test]
     fn strategies_score_free_or_used_resources() {
-        let (n, mut info) = empty(node("n", &json!({}), &json!({})));
+        let (n, mut info) = node_without_pods(node("n", &json!({}), &json!({})));
         let requesting = |cpu: &str, memory: &str| {
             let requests = json!({"cpu": cpu, "memory": memory, "x.io/gpu": "1"});
             let container = json!({"resources": {"requests": requests}});

@@ -1,6 +1,6 @@
 //! The plugin `TaintToleration`: filters and scores nodes by the taints that the pod does not tolerate.
 
-use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, PREFER_NO_SCHEDULE, tolerated};
+use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, PREFER_NO_SCHEDULE, is_tolerated};
 
 use super::{Plugin, Rejection};
 use crate::cluster_event::ClusterEvent;
@@ -9,11 +9,11 @@ use crate::pod::Pod;
 
 /// Rejects nodes with a `NoSchedule` or `NoExecute` taint that the pod does not tolerate.
 pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
-    let keeps_away = |effect: &str| matches!(effect, NO_SCHEDULE | NO_EXECUTE);
+    let forbids_scheduling = |effect: &str| matches!(effect, NO_SCHEDULE | NO_EXECUTE);
     if node
         .taints
         .iter()
-        .all(|t| !keeps_away(&t.effect) || tolerated(&pod.spec.tolerations, t))
+        .all(|t| !forbids_scheduling(&t.effect) || is_tolerated(&pod.spec.tolerations, t))
     {
         return Ok(());
     }
@@ -28,7 +28,7 @@ pub fn score(pod: &Pod, node: &SchedulerNode) -> i64 {
     let untolerated = node
         .taints
         .iter()
-        .filter(|t| t.effect == PREFER_NO_SCHEDULE && !tolerated(&pod.spec.tolerations, t));
+        .filter(|t| t.effect == PREFER_NO_SCHEDULE && !is_tolerated(&pod.spec.tolerations, t));
     i64::try_from(untolerated.count()).unwrap_or(i64::MAX)
 }
 
@@ -63,11 +63,11 @@ mod tests {
             ),
             (1, 0)
         );
-        let bold = pod(
+        let tolerating = pod(
             "p",
             &json!({}),
             &json!({"tolerations": [{"operator": "Exists"}]}),
         );
-        assert!(filter(&bold, &n(NO_SCHEDULE)).is_ok());
+        assert!(filter(&tolerating, &n(NO_SCHEDULE)).is_ok());
     }
 }

@@ -36,17 +36,17 @@ impl DelayedClaim {
         storage: &StorageObjects,
     ) -> Option<&'static str> {
         let provisioner = self.class.provisioner.as_str();
-        if matches!(provisioner, "" | NO_PROVISIONER) || !self.class.allows(&node.metadata) {
+        if matches!(provisioner, "" | NO_PROVISIONER) || !self.class.allows_node(&node.metadata) {
             return Some(BIND_CONFLICT);
         }
         // A copy of a local volume can only be made on the node of its source.
         let is_copy =
-            provisioner == local_volumes::PROVISIONER && self.claim.copied_source().is_some();
+            provisioner == local_volumes::PROVISIONER && self.claim.source_to_copy().is_some();
         if is_copy && self.claim.metadata.annotations.get(SOURCE_NODE) != Some(&node.metadata.name)
         {
             return Some(NO_SOURCE);
         }
-        let (class, size) = (&self.class.metadata.name, self.claim.request());
+        let (class, size) = (&self.class.metadata.name, self.claim.requested_size());
         let has_room = storage
             .csi
             .has_capacity(provisioner, class, size, &node.metadata);
@@ -61,9 +61,9 @@ pub type VolumeForClaim = (Arc<PersistentVolume>, Arc<PersistentVolumeClaim>);
 #[derive(Debug, Default)]
 pub struct PreFilterState {
     /// The volumes of bound claims; `None` for a missing volume.
-    bound: Vec<Option<Arc<PersistentVolume>>>,
+    bound_volumes: Vec<Option<Arc<PersistentVolume>>>,
     /// The claims that wait for a node, the smallest request first.
-    delayed: Vec<DelayedClaim>,
+    delayed_claims: Vec<DelayedClaim>,
 }
 
 impl PreFilterState {
@@ -72,14 +72,14 @@ impl PreFilterState {
     /// # Errors
     /// A claim cannot be used now on any node.
     pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, Rejection> {
-        let reject = |text| Rejection::for_pod(Plugin::VolumeBinding, text);
+        let reject = |text| Rejection::unresolvable_with_message(Plugin::VolumeBinding, text);
         let find = |c| find_claim(pod, c, storage).map_err(reject);
         let claims = pod.spec.pvcs.iter().map(find);
         let claims: Vec<Arc<PersistentVolumeClaim>> = claims.collect::<Result<_, _>>()?;
         let mut out = PreFilterState::default();
         for claim in claims {
             if let Some(volume) = claim.bound_volume() {
-                out.bound.push(storage.volume(volume).cloned());
+                out.bound_volumes.push(storage.volume(volume).cloned());
                 continue;
             }
             let class = storage.class_of(&claim);
@@ -88,13 +88,13 @@ impl PreFilterState {
                 let text = "pod has unbound immediate PersistentVolumeClaims";
                 return Err(reject(text.to_owned()));
             };
-            out.delayed.push(DelayedClaim {
+            out.delayed_claims.push(DelayedClaim {
                 class: class.clone(),
-                candidates: storage.volumes_for(&claim),
+                candidates: storage.candidate_volumes(&claim),
                 claim,
             });
         }
-        out.delayed.sort_by_key(|d| d.claim.request());
+        out.delayed_claims.sort_by_key(|d| d.claim.requested_size());
         Ok(out)
     }
 
@@ -102,7 +102,7 @@ impl PreFilterState {
     pub fn filter(&self, node: &SchedulerNode, storage: &StorageObjects) -> Result<(), Rejection> {
         let mut reasons = Vec::new();
         // Upstream stops at the first volume that has a conflict.
-        let bound = self.bound.iter().map(|v| match v {
+        let bound = self.bound_volumes.iter().map(|v| match v {
             None => Some(NO_VOLUME),
             Some(v) => (!v.is_usable_on(&node.metadata)).then_some(NODE_CONFLICT),
         });
@@ -113,8 +113,8 @@ impl PreFilterState {
             [reason] => Err(Rejection::unresolvable(Plugin::VolumeBinding, reason)),
             _ => Err(Rejection {
                 plugin: Plugin::VolumeBinding,
-                reasons: Reasons::Some(reasons.into_iter().map(Into::into).collect()),
-                is_resolvable: false,
+                reasons: Reasons::Many(reasons.into_iter().map(Into::into).collect()),
+                is_resolvable_by_preemption: false,
             }),
         }
     }
@@ -128,7 +128,7 @@ impl PreFilterState {
     ) -> Result<Vec<VolumeForClaim>, &'static str> {
         let mut chosen: Vec<VolumeForClaim> = Vec::new();
         let mut to_provision = Vec::new();
-        for delayed in &self.delayed {
+        for delayed in &self.delayed_claims {
             match delayed.claim.selected_node() {
                 Some(selected) if selected != node.metadata.name => return Err(BIND_CONFLICT),
                 Some(_) => to_provision.push(delayed),
@@ -222,10 +222,10 @@ fn find_claim(
 /// Whether an event may make a pod schedulable that this plugin has rejected.
 pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     match event {
-        ClusterEvent::ClaimChanged(claim) => pod.uses_pvc(&claim.metadata),
-        ClusterEvent::VolumeChanged | ClusterEvent::ClassChanged(_) | ClusterEvent::CsiChanged => {
-            true
-        }
+        ClusterEvent::PvcChanged(claim) => pod.uses_pvc(&claim.metadata),
+        ClusterEvent::PersistentVolumeChanged
+        | ClusterEvent::StorageClassChanged(_)
+        | ClusterEvent::CsiChanged => true,
         _ => event.changes_node_labels(),
     }
 }

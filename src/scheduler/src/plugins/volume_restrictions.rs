@@ -28,7 +28,10 @@ impl PreFilterState {
             let name = &claim.name;
             let Some(object) = cache.storage.claim(namespace, name) else {
                 let text = format!("persistentvolumeclaim {name:?} not found");
-                return Err(Rejection::for_pod(Plugin::VolumeRestrictions, text));
+                return Err(Rejection::unresolvable_with_message(
+                    Plugin::VolumeRestrictions,
+                    text,
+                ));
             };
             if object
                 .spec
@@ -82,7 +85,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
                 && (claims.any(|c| removed.spec.pvcs.contains(c))
                     || disks.any(|a| removed.spec.disks.iter().any(|b| a.conflicts(b))))
         }
-        ClusterEvent::ClaimChanged(claim) => pod.uses_pvc(&claim.metadata),
+        ClusterEvent::PvcChanged(claim) => pod.uses_pvc(&claim.metadata),
         _ => event.is_new_node(),
     }
 }
@@ -93,7 +96,7 @@ mod tests {
 
     use serde_json::{Value, json};
 
-    use super::super::testing::{cluster, fits, node, pod};
+    use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
 
     fn using(name: &str, volume: &Value) -> Pod {
@@ -101,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_used_once_on_a_node_unless_all_only_read() {
+    fn pods_share_a_disk_on_a_node_only_if_all_mount_it_read_only() {
         let gce =
             |read_only: bool| json!({"gcePersistentDisk": {"pdName": "d", "readOnly": read_only}});
         let rbd =
@@ -118,9 +121,9 @@ mod tests {
                 node("a", &json!({}), &json!({})),
                 node("b", &json!({}), &json!({})),
             ];
-            let c = cluster(nodes, vec![(using("q", &first), "a")]);
+            let c = cache_with(nodes, vec![(using("q", &first), "a")]);
             assert_eq!(
-                fits(&using("p", &second), &c),
+                fits_by_node(&using("p", &second), &c),
                 [want, true],
                 "{first} {second}"
             );
@@ -128,11 +131,11 @@ mod tests {
     }
 
     #[test]
-    fn an_exclusive_claim_has_one_pod_in_the_cluster() {
+    fn uses_of_a_read_write_once_pod_claim_are_counted() {
         let volume = json!({"persistentVolumeClaim": {"claimName": "d"}});
         let claim = json!({"metadata": {"namespace": "ns", "name": "d"}, "spec": {"accessModes": ["ReadWriteOncePod"]}});
         let claim = Arc::new(serde_json::from_value(claim).expect("a claim"));
-        let mut c = cluster(vec![node("a", &json!({}), &json!({}))], vec![]);
+        let mut c = cache_with(vec![node("a", &json!({}), &json!({}))], vec![]);
         c.storage.set_claim(&claim, false);
         let p = using("p", &volume);
         let uses = |c: &SchedulerCache| PreFilterState::new(&p, c).expect("the claim exists").uses;

@@ -37,7 +37,12 @@ impl PreFilterState {
     /// # Errors
     /// A claim, or the volume that it is bound to, does not exist.
     pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, Rejection> {
-        let reject = |text| Err(Rejection::for_pod(Plugin::VolumeZone, text));
+        let reject = |text| {
+            Err(Rejection::unresolvable_with_message(
+                Plugin::VolumeZone,
+                text,
+            ))
+        };
         let mut zones = Vec::new();
         for name in pod
             .spec
@@ -95,9 +100,9 @@ fn zones_of(volume: &PersistentVolume) -> impl Iterator<Item = VolumeZones> + '_
 /// Whether an event may make a pod schedulable that this plugin has rejected.
 pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     match event {
-        ClusterEvent::ClaimChanged(claim) => pod.uses_pvc(&claim.metadata),
-        ClusterEvent::ClassChanged(class) => class.waits_for_first_consumer(),
-        ClusterEvent::VolumeChanged => true,
+        ClusterEvent::PvcChanged(claim) => pod.uses_pvc(&claim.metadata),
+        ClusterEvent::StorageClassChanged(class) => class.waits_for_first_consumer(),
+        ClusterEvent::PersistentVolumeChanged => true,
         _ => event.changes_node_labels(),
     }
 }
@@ -108,7 +113,7 @@ mod tests {
 
     use serde_json::json;
 
-    use super::super::testing::{cluster, fits, node, pod};
+    use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
 
     #[test]
@@ -120,7 +125,7 @@ mod tests {
             in_zone("c", "2"),
             in_zone("d", "3"),
         ];
-        let mut c = cluster(nodes, vec![]);
+        let mut c = cache_with(nodes, vec![]);
         let claim = json!({"metadata": {"namespace": "ns", "name": "d", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
             "spec": {"volumeName": "v"}});
         let claim = serde_json::from_value(claim).expect("a claim");
@@ -135,7 +140,7 @@ mod tests {
             let volume = json!({"metadata": {"name": "v", "labels": {label: value}}});
             let volume = serde_json::from_value(volume).expect("a volume");
             c.storage.set_volume(&Arc::new(volume), false);
-            assert_eq!(fits(&p, &c), want, "{label} {value}");
+            assert_eq!(fits_by_node(&p, &c), want, "{label} {value}");
         }
     }
 }

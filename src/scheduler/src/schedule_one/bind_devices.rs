@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_reconcile::devices::{AllocationResult, CLAIM_FINALIZER, ResourceClaim};
 use kontiki_reconcile::{CallError, ObjectRef, PatchKind};
 use serde_json::{Value, json};
@@ -43,10 +43,10 @@ pub(super) fn reserve_devices(pod: &Pod, node: &str, cache: &mut SchedulerCache)
     };
     let new = new_allocations(pod, &node, &cache.devices);
     let planned = new.extended.map(|claim| (pod.metadata.uid.clone(), claim));
-    cache.devices.planned.extend(planned);
+    cache.devices.planned_extended_claims.extend(planned);
     for (claim, mut result) in new.claims {
         // An allocation whose write got no response is still assumed, without a writer.
-        if cache.devices.assumed(&claim).is_some() {
+        if cache.devices.assumed_allocation(&claim).is_some() {
             continue;
         }
         let shares = result.devices.results.iter_mut();
@@ -54,8 +54,13 @@ pub(super) fn reserve_devices(pod: &Pod, node: &str, cache: &mut SchedulerCache)
             *id = uuid::Uuid::new_v4().to_string();
         }
         let writer = Some(pod.metadata.uid.clone());
-        let assumed = AssumedAllocation { result, writer };
-        cache.devices.assume(&claim.metadata.uid, assumed);
+        let assumed = AssumedAllocation {
+            result,
+            binding_pod_uid: writer,
+        };
+        cache
+            .devices
+            .assume_allocation(&claim.metadata.uid, assumed);
     }
 }
 
@@ -63,9 +68,9 @@ pub(super) fn reserve_devices(pod: &Pod, node: &str, cache: &mut SchedulerCache)
 ///
 /// # Errors
 /// A failure condition is true.
-fn is_ready(claim: &ResourceClaim) -> Result<bool, String> {
+fn are_devices_ready(claim: &ResourceClaim) -> Result<bool, String> {
     let mut is_ready = true;
-    for device in claim.devices() {
+    for device in claim.allocated_devices() {
         let statuses = claim.status.devices.iter();
         let statuses = statuses.filter(|s| (&*s.driver, &*s.pool, &*s.device) == device.id());
         let true_condition = |kind: &String| {
@@ -107,11 +112,19 @@ impl SchedulingLoop {
         });
         bound.await.inspect_err(|e| {
             let regarding = ObjectRef::new(known::pods(), &pod.metadata);
-            let text = format!("running PreBind plugin \"DynamicResources\": {}", chain(e));
+            let text = format!(
+                "running PreBind plugin \"DynamicResources\": {}",
+                error_chain(e)
+            );
             let text = super::truncated(&text);
             let is_normal = false;
-            self.recorder
-                .action(regarding, is_normal, "FailedScheduling", "Scheduling", text);
+            self.recorder.record_with_action(
+                regarding,
+                is_normal,
+                "FailedScheduling",
+                "Scheduling",
+                text,
+            );
         })
     }
 
@@ -140,13 +153,16 @@ impl SchedulingLoop {
         let claim = state.cache.devices.claim(&pod.metadata.namespace, name);
         let claim = claim.filter(|c| !c.metadata.is_deleting());
         let claim = claim.ok_or_else(|| changed("deleted"))?;
-        let is_own =
-            |a: &&AssumedAllocation| a.writer.as_ref().is_none_or(|w| *w == pod.metadata.uid);
+        let is_writable_by_pod = |a: &&AssumedAllocation| {
+            a.binding_pod_uid
+                .as_ref()
+                .is_none_or(|w| *w == pod.metadata.uid)
+        };
         let assumed = state
             .cache
             .devices
-            .assumed(claim)
-            .filter(is_own)
+            .assumed_allocation(claim)
+            .filter(is_writable_by_pod)
             .map(|a| &a.result);
         let allocation = claim.status.allocation.as_ref().or(assumed);
         let allocation = allocation.ok_or_else(|| changed("deallocated elsewhere"))?;
@@ -161,7 +177,7 @@ impl SchedulingLoop {
         let mut conflicts = 0;
         loop {
             // Writes of one claim are serialized, because hundreds of pods can share it.
-            let _turn = self.lock_claim(&pod.metadata.namespace, name).await;
+            let _guard = self.lock_claim(&pod.metadata.namespace, name).await;
             let (claim, allocation) = self.claim_to_bind(pod, node, name)?;
             let written = match allocation {
                 None if claim.is_reserved_for(&pod.metadata.uid) => return Ok(()),
@@ -185,7 +201,7 @@ impl SchedulingLoop {
     async fn lock_claim(&self, namespace: &str, name: &str) -> tokio::sync::MutexGuard<'_, ()> {
         let bytes = namespace.bytes().chain(name.bytes());
         let hash = bytes.fold(0_usize, |h, b| h.wrapping_mul(31).wrapping_add(b.into()));
-        self.claim_writes[hash % self.claim_writes.len()]
+        self.claim_write_locks[hash % self.claim_write_locks.len()]
             .lock()
             .await
     }
@@ -211,14 +227,14 @@ impl SchedulingLoop {
         let consumers = claim.consumers_with_pod(&pod.metadata);
         let patch = json!({"status": {"allocation": allocation, "reservedFor": consumers}});
         let written = self.patch_claim(&claim, "status", patch).await;
-        if written.as_ref().is_err_and(may_be_done) {
-            self.keep_unanswered(&claim);
+        if written.as_ref().is_err_and(may_have_been_applied) {
+            self.keep_assumed_after_lost_response(&claim);
         }
         written
     }
 
     /// Keeps the devices in use after a write got no response. That write takes effect as the next change of the claim, or never.
-    fn keep_unanswered(&self, written: &ResourceClaim) {
+    fn keep_assumed_after_lost_response(&self, written: &ResourceClaim) {
         let metadata = &written.metadata;
         let devices = &mut self.state.lock().cache.devices;
         let current = devices.claim(&metadata.namespace, &metadata.name);
@@ -227,11 +243,11 @@ impl SchedulingLoop {
         if !current.is_none_or(has_changed)
             && let Some(AssumedAllocation { result, .. }) = devices.forget_assumed(&metadata.uid)
         {
-            devices.assume(
+            devices.assume_allocation(
                 &metadata.uid,
                 AssumedAllocation {
                     result,
-                    writer: None,
+                    binding_pod_uid: None,
                 },
             );
         }
@@ -247,10 +263,10 @@ impl SchedulingLoop {
         let m = &claim.metadata;
         patch["metadata"]["uid"] = json!(m.uid);
         patch["metadata"]["resourceVersion"] = json!(m.resource_version);
-        let (r, at) = (known::resourceclaims(), (&*m.namespace, &*m.name));
+        let (r, namespaced_name) = (known::resourceclaims(), (&*m.namespace, &*m.name));
         let written = self
             .client
-            .patch(r, at, subresource, PatchKind::Merge, &patch);
+            .patch(r, namespaced_name, subresource, PatchKind::Merge, &patch);
         let written = written.await?;
         self.resource_claims.observe_write(&written);
         serde_json::from_value(written).map_err(|e| CallError::Malformed(e.to_string()))
@@ -272,7 +288,7 @@ impl SchedulingLoop {
                 let age =
                     self.clock.now().as_second() - allocated_at.unwrap_or(started).as_second();
                 let seconds_left = BINDING_TIMEOUT_SECONDS - age;
-                let failure = match is_ready(&claim) {
+                let failure = match are_devices_ready(&claim) {
                     Ok(true) if claim.is_reserved_for(&pod.metadata.uid) => continue,
                     Ok(true) => format!("claim {} is no longer reserved", claim.metadata.key()),
                     Ok(false) if seconds_left > 0 => {
@@ -292,7 +308,7 @@ impl SchedulingLoop {
                 let regarding = ObjectRef::new(known::pods(), &pod.metadata);
                 let text = format!("waiting for binding conditions for device on node {node}");
                 let is_normal = true;
-                self.recorder.action(
+                self.recorder.record_with_action(
                     regarding,
                     is_normal,
                     "BindingConditionsPending",
@@ -355,7 +371,7 @@ impl SchedulingLoop {
                 Ok(true) => return message,
                 Ok(false) => {}
                 Err(e) => {
-                    let (claim, error) = (claim.metadata.key(), chain(&e));
+                    let (claim, error) = (claim.metadata.key(), error_chain(&e));
                     tracing::debug!(claim, error, "cannot deallocate a claim");
                     self.requeue(pod, BTreeSet::new());
                 }
@@ -367,7 +383,7 @@ impl SchedulingLoop {
                 .lock()
                 .cache
                 .devices
-                .extended_resources(pod)
+                .class_backed_resources(pod)
                 .is_empty()
         };
         if !pod.spec.resource_claims.is_empty() || pod.may_have_devices() && has_extended() {
@@ -380,7 +396,7 @@ impl SchedulingLoop {
     pub(super) fn release_devices(&self, pod: &Pod) {
         if pod.may_have_devices() {
             let mut s = self.state.lock();
-            s.cache.devices.release(&pod.metadata.uid);
+            s.cache.devices.release_assumed_for_pod(&pod.metadata.uid);
             s.queue
                 .retry_on_event(ClusterEvent::DevicesChanged, Instant::now());
         }
@@ -388,10 +404,13 @@ impl SchedulingLoop {
 }
 
 /// Whether a failed write may take effect nevertheless.
-fn may_be_done(error: &CallError) -> bool {
+fn may_have_been_applied(error: &CallError) -> bool {
     match error {
         CallError::Refused(status) => status.code() >= 500,
-        CallError::Unavailable { maybe_done, .. } => *maybe_done,
+        CallError::Unavailable {
+            maybe_executed: maybe_done,
+            ..
+        } => *maybe_done,
         CallError::Malformed(_) => true,
     }
 }

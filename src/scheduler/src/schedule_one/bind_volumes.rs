@@ -29,7 +29,7 @@ pub(super) enum BindVolumesError {
     #[error("cannot select a node for a claim")]
     Call(#[from] CallError),
     #[error("the pod or one of its claims was deleted")]
-    Gone,
+    PodOrClaimDeleted,
     #[error("no volume can be provisioned on the node")]
     NodeRejected,
     #[error("the node cannot access the volume of a claim")]
@@ -72,7 +72,7 @@ impl SchedulingLoop {
                 reserved.insert(claim.metadata.uid.clone(), name);
             } else if claim.selected_node().is_none() {
                 // A node that was selected for another pod of the claim is not replaced: its volume may exist already.
-                if self.filters_by_volumes(pod) {
+                if self.has_volume_binding_filter(pod) {
                     self.check_provisioning(&claim, node)?;
                 }
                 self.write_selected_node(&claim, node).await?;
@@ -104,9 +104,12 @@ impl SchedulingLoop {
         claim: &PersistentVolumeClaim,
     ) -> (Option<Arc<PersistentVolume>>, Option<Arc<PersistentVolume>>) {
         let s = self.state.lock();
-        let volumes = s.cache.storage.volumes_for(claim);
+        let volumes = s.cache.storage.candidate_volumes(claim);
         let reserved = volumes.into_iter().find(|v| v.is_reserved_for(claim));
-        (reserved, s.cache.storage.reserved_for(claim).cloned())
+        (
+            reserved,
+            s.cache.storage.unwritten_reservation(claim).cloned(),
+        )
     }
 
     /// Fails if no volume can be provisioned for a claim on the node. This happens when a change of its reserved volume has cancelled the
@@ -126,7 +129,7 @@ impl SchedulingLoop {
     }
 
     /// Whether the pod's profile has the filter `VolumeBinding`. Without it, a node that is rejected here would be selected again.
-    fn filters_by_volumes(&self, pod: &Pod) -> bool {
+    fn has_volume_binding_filter(&self, pod: &Pod) -> bool {
         self.profile(pod)
             .is_some_and(|p| p.filters.contains(&Plugin::VolumeBinding))
     }
@@ -160,7 +163,7 @@ impl SchedulingLoop {
             let mut s = self.state.lock();
             let storage = &mut s.cache.storage;
             // The informer may have shown the volume already.
-            if storage.reserved_for(claim).is_some() {
+            if storage.unwritten_reservation(claim).is_some() {
                 // `false`: not deleted.
                 storage.set_volume(&Arc::new(written), false);
             }
@@ -204,16 +207,19 @@ impl SchedulingLoop {
     ) -> Result<Vec<Arc<PersistentVolumeClaim>>, BindVolumesError> {
         let state = self.state.lock();
         let info = state.cache.node_of(&pod.metadata.uid);
-        let node = info.ok_or(BindVolumesError::Gone)?.node.as_ref();
+        let node = info
+            .ok_or(BindVolumesError::PodOrClaimDeleted)?
+            .node
+            .as_ref();
         let claim = |c: &PodPvc| {
             let found = state.cache.storage.claim(&pod.metadata.namespace, &c.name);
             found.cloned()
         };
         let claims: Option<Vec<Arc<PersistentVolumeClaim>>> =
             pod.spec.pvcs.iter().map(claim).collect();
-        let mut claims = claims.ok_or(BindVolumesError::Gone)?;
+        let mut claims = claims.ok_or(BindVolumesError::PodOrClaimDeleted)?;
         let volume_of = |c: &PersistentVolumeClaim| state.cache.storage.volume(c.bound_volume()?);
-        if let Some(node) = node.filter(|_| self.filters_by_volumes(pod)) {
+        if let Some(node) = node.filter(|_| self.has_volume_binding_filter(pod)) {
             let mut volumes = claims.iter().filter_map(|c| volume_of(c));
             if volumes.any(|v| !v.is_usable_on(&node.metadata)) {
                 return Err(BindVolumesError::VolumeUnreachable);

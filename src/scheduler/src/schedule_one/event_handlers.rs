@@ -15,69 +15,71 @@ use crate::{SchedulerInformers, StorageInformers};
 impl SchedulingLoop {
     /// Registers handlers for the objects that determine where pods can run.
     pub(crate) fn add_event_handlers(self: &Arc<Self>, informers: &SchedulerInformers) {
-        let me = self.clone();
-        informers.pods.add_event_handler(move |e| me.pod_changed(e));
-        let me = self.clone();
+        let this = self.clone();
+        informers
+            .pods
+            .add_event_handler(move |e| this.on_pod_event(e));
+        let this = self.clone();
         informers
             .nodes
-            .add_event_handler(move |e| me.node_changed(e));
-        let me = self.clone();
+            .add_event_handler(move |e| this.on_node_event(e));
+        let this = self.clone();
         informers
             .namespaces
-            .add_event_handler(move |e| me.namespace_changed(e));
-        let me = self.clone();
+            .add_event_handler(move |e| this.on_namespace_event(e));
+        let this = self.clone();
         informers.services.add_event_handler(move |e| {
             let is_deleted = matches!(e, Event::Deleted(_));
-            me.state.lock().cache.services.set(e.object(), is_deleted);
+            this.state.lock().cache.services.set(e.object(), is_deleted);
         });
         self.add_storage_event_handlers(&informers.storage);
         self.add_device_event_handlers(informers);
     }
 
     fn add_device_event_handlers(self: &Arc<Self>, informers: &SchedulerInformers) {
-        self.follow(&informers.resource_claims, |c, claim, is_deleted| {
+        self.add_cache_handler(&informers.resource_claims, |c, claim, is_deleted| {
             Some(if c.devices.set_claim(claim, is_deleted) {
                 ClusterEvent::DevicesChanged
             } else {
                 ClusterEvent::ResourceClaimChanged(claim.clone())
             })
         });
-        self.follow(&informers.device_classes, |c, class, is_deleted| {
+        self.add_cache_handler(&informers.device_classes, |c, class, is_deleted| {
             c.devices.set_class(class, is_deleted);
             Some(ClusterEvent::DevicesChanged)
         });
-        self.follow(&informers.resource_slices, |c, slice, is_deleted| {
+        self.add_cache_handler(&informers.resource_slices, |c, slice, is_deleted| {
             c.devices.set_slice(slice, is_deleted);
             Some(ClusterEvent::DevicesChanged)
         });
     }
 
     fn add_storage_event_handlers(self: &Arc<Self>, storage: &StorageInformers) {
-        self.follow(&storage.claims, |c, claim, is_deleted| {
+        self.add_cache_handler(&storage.claims, |c, claim, is_deleted| {
             c.storage.set_claim(claim, is_deleted);
-            Some(ClusterEvent::ClaimChanged(claim.clone()))
+            Some(ClusterEvent::PvcChanged(claim.clone()))
         });
-        self.follow(&storage.volumes, |c, volume, is_deleted| {
+        self.add_cache_handler(&storage.volumes, |c, volume, is_deleted| {
             c.storage.set_volume(volume, is_deleted);
-            Some(ClusterEvent::VolumeChanged)
+            Some(ClusterEvent::PersistentVolumeChanged)
         });
-        self.follow(&storage.classes, |c, class, is_deleted| {
+        self.add_cache_handler(&storage.classes, |c, class, is_deleted| {
             c.storage.set_class(class, is_deleted);
-            Some(ClusterEvent::ClassChanged(class.clone()))
+            Some(ClusterEvent::StorageClassChanged(class.clone()))
         });
-        self.follow(&storage.csi_nodes, |c, node, is_deleted| {
+        self.add_cache_handler(&storage.csi_nodes, |c, node, is_deleted| {
             c.storage.csi.set_node(node, is_deleted);
             Some(ClusterEvent::CsiChanged)
         });
-        self.follow(&storage.csi_drivers, |c, driver, is_deleted| {
+        self.add_cache_handler(&storage.csi_drivers, |c, driver, is_deleted| {
             c.storage.csi.set_driver(driver, is_deleted);
             Some(ClusterEvent::CsiChanged)
         });
-        self.follow(&storage.csi_capacities, |c, capacity, is_deleted| {
+        self.add_cache_handler(&storage.csi_capacities, |c, capacity, is_deleted| {
             c.storage.csi.set_capacity(capacity, is_deleted);
             Some(ClusterEvent::CsiChanged)
         });
-        self.follow(&storage.attachments, |c, attachment, is_deleted| {
+        self.add_cache_handler(&storage.attachments, |c, attachment, is_deleted| {
             c.storage.csi.set_attachment(attachment, is_deleted);
             // Only the deletion of an attachment can make a pod schedulable.
             is_deleted.then_some(ClusterEvent::CsiChanged)
@@ -85,31 +87,31 @@ impl SchedulingLoop {
     }
 
     /// Applies an informer's events to the cache with `set` (its flag: deleted), and retries the pods that the change may help.
-    fn follow<V: View>(
+    fn add_cache_handler<V: View>(
         self: &Arc<Self>,
         informer: &Informer<V>,
         set: fn(&mut SchedulerCache, &Arc<V>, bool) -> Option<ClusterEvent>,
     ) {
-        let me = self.clone();
+        let this = self.clone();
         informer.add_event_handler(move |e| {
-            let mut s = me.state.lock();
+            let mut s = this.state.lock();
             let change = set(&mut s.cache, e.object(), matches!(e, Event::Deleted(_)));
             if let Some(change) = change {
                 s.queue.retry_on_event(change, Instant::now());
             }
             drop(s);
-            me.storage_changed.send_replace(());
-            me.changed.notify_one();
+            this.storage_changed.send_replace(());
+            this.queue_changed.notify_one();
         });
     }
 
-    fn namespace_changed(&self, event: &Event<Namespace>) {
+    fn on_namespace_event(&self, event: &Event<Namespace>) {
         let m = &event.object().metadata;
         let labels = (!matches!(event, Event::Deleted(_))).then(|| m.labels.clone());
         self.state.lock().cache.set_namespace(&m.name, labels);
     }
 
-    fn pod_changed(&self, event: &Event<Pod>) {
+    fn on_pod_event(&self, event: &Event<Pod>) {
         let (pod, now) = (event.object(), Instant::now());
         let uid = &pod.metadata.uid;
         let mut guard = self.state.lock();
@@ -175,10 +177,10 @@ impl SchedulingLoop {
                 .retry_on_event(ClusterEvent::PodRemoved(nominated.clone()), now);
         }
         drop(guard);
-        self.changed.notify_one();
+        self.queue_changed.notify_one();
     }
 
-    fn node_changed(&self, event: &Event<SchedulerNode>) {
+    fn on_node_event(&self, event: &Event<SchedulerNode>) {
         let (node, now) = (event.object(), Instant::now());
         let mut state = self.state.lock();
         let old = match event {
@@ -190,17 +192,20 @@ impl SchedulingLoop {
                     .queue
                     .retry_on_event(ClusterEvent::NodeRemoved(node.clone()), now);
                 drop(state);
-                return self.changed.notify_one();
+                return self.queue_changed.notify_one();
             }
         };
         state.cache.update_node(node.clone());
-        if old.as_ref().is_none_or(|old| node.differs(old)) {
+        if old
+            .as_ref()
+            .is_none_or(|old| node.differs_for_scheduling(old))
+        {
             let new = node.clone();
             state
                 .queue
                 .retry_on_event(ClusterEvent::NodeChanged { old, new }, now);
             drop(state);
-            self.changed.notify_one();
+            self.queue_changed.notify_one();
         }
     }
 }

@@ -25,12 +25,12 @@ impl SchedulingLoop {
             .lock()
             .cache
             .devices
-            .planned
+            .planned_extended_claims
             .remove(&metadata.uid)
         else {
             return Ok(None);
         };
-        let new = planned.object(metadata);
+        let new = planned.to_json(metadata);
         let created = self
             .client
             .create(known::resourceclaims(), &metadata.namespace, &new)
@@ -47,14 +47,14 @@ impl SchedulingLoop {
                     "claim {name} got deleted in the meantime"
                 )));
             };
-            devices.assume(uid, assumed);
+            devices.assume_allocation(uid, assumed);
         }
         let status = ExtendedResourceClaimStatus {
             resource_claim_name: name.to_owned(),
             request_mappings: planned.mappings,
         };
         self.patch_extended_status(pod, Some(&status)).await?;
-        Ok(Some(status.entry()))
+        Ok(Some(status.to_pod_resource_claim()))
     }
 
     async fn patch_extended_status(
@@ -65,10 +65,14 @@ impl SchedulingLoop {
         let m = &pod.metadata;
         let patch =
             json!({"metadata": {"uid": m.uid}, "status": {"extendedResourceClaimStatus": status}});
-        let at = (m.namespace.as_str(), m.name.as_str());
-        let patched = self
-            .client
-            .patch(known::pods(), at, "status", PatchKind::Merge, &patch);
+        let namespaced_name = (m.namespace.as_str(), m.name.as_str());
+        let patched = self.client.patch(
+            known::pods(),
+            namespaced_name,
+            "status",
+            PatchKind::Merge,
+            &patch,
+        );
         patched.await.map(drop)
     }
 

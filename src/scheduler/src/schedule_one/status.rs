@@ -73,9 +73,15 @@ impl SchedulingLoop {
         let patch = json!({
             "metadata": {"uid": m.uid, "resourceVersion": m.resource_version}, "status": status,
         });
-        let at = (m.namespace.as_str(), m.name.as_str());
+        let namespaced_name = (m.namespace.as_str(), m.name.as_str());
         self.client
-            .patch(known::pods(), at, "status", PatchKind::Merge, &patch)
+            .patch(
+                known::pods(),
+                namespaced_name,
+                "status",
+                PatchKind::Merge,
+                &patch,
+            )
             .await
             .map(drop)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::object::{self, get, list, text};
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_reconcile::{CallError, DeleteOptions, ObjectRef, PatchKind};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use crate::pod::{PREEMPTION_REASON, Pod};
 use crate::preemption::Candidate;
 
 /// The condition of pods that are about to be disrupted.
-const CONDITION: &str = "DisruptionTarget";
+const DISRUPTION_TARGET: &str = "DisruptionTarget";
 /// The maximum number of attempts to write the condition if the pod changes in the meantime.
 const WRITE_TRIES_MAX: usize = 4;
 
@@ -24,7 +24,7 @@ impl SchedulingLoop {
     pub(super) async fn clear_displaced_nominations(&self, pods: &[Arc<Pod>]) {
         for pod in pods {
             if let Err(e) = self.clear_nomination(pod).await {
-                let (pod, error) = (pod.metadata.key(), chain(&e));
+                let (pod, error) = (pod.metadata.key(), error_chain(&e));
                 tracing::debug!(pod, error, "failed to clear the nominated node");
             }
             let mut s = self.state.lock();
@@ -45,8 +45,13 @@ impl SchedulingLoop {
                     );
                     let regarding = ObjectRef::new(known::pods(), &victim.metadata);
                     let is_normal = true;
-                    self.recorder
-                        .action(regarding, is_normal, "Preempted", "Preempting", why);
+                    self.recorder.record_with_action(
+                        regarding,
+                        is_normal,
+                        "Preempted",
+                        "Preempting",
+                        why,
+                    );
                 }
                 Err(e) if e.is_not_found() => {}
                 Err(e) => {
@@ -54,7 +59,7 @@ impl SchedulingLoop {
                     let pod = victim.metadata.key();
                     tracing::warn!(
                         pod,
-                        error = chain(&e),
+                        error = error_chain(&e),
                         "failed to delete a preemption victim"
                     );
                 }
@@ -66,9 +71,12 @@ impl SchedulingLoop {
     /// Sets the condition `DisruptionTarget` of a victim, and deletes it.
     async fn delete_victim(&self, victim: &Pod, scheduler: &str) -> Result<(), CallError> {
         let (r, m) = (known::pods(), &victim.metadata);
-        let at = (m.namespace.as_str(), m.name.as_str());
+        let namespaced_name = (m.namespace.as_str(), m.name.as_str());
         for attempt in 1..=WRITE_TRIES_MAX {
-            let current: Value = self.client.get(r, at.0, at.1).await?;
+            let current: Value = self
+                .client
+                .get(r, namespaced_name.0, namespaced_name.1)
+                .await?;
             let now = object::time_text(self.clock.now());
             let Some(conditions) = with_disruption_target(&current, scheduler, &now) else {
                 break;
@@ -80,7 +88,7 @@ impl SchedulingLoop {
             });
             let written = self
                 .client
-                .patch(r, at, "status", PatchKind::Merge, &patch)
+                .patch(r, namespaced_name, "status", PatchKind::Merge, &patch)
                 .await;
             match written {
                 Ok(_) => break,
@@ -89,14 +97,16 @@ impl SchedulingLoop {
             }
         }
         let options = DeleteOptions::for_uid(&m.uid);
-        self.client.delete(r, at.0, at.1, &options).await
+        self.client
+            .delete(r, namespaced_name.0, namespaced_name.1, &options)
+            .await
     }
 }
 
 /// The conditions with `DisruptionTarget` for a preemption. `None` if they have it already.
 fn with_disruption_target(pod: &Value, scheduler: &str, now: &str) -> Option<Vec<Value>> {
     let mut conditions = list(pod, &["status", "conditions"]).to_vec();
-    let is_disruption_target = |c: &Value| text(c, &["type"]) == CONDITION;
+    let is_disruption_target = |c: &Value| text(c, &["type"]) == DISRUPTION_TARGET;
     if conditions
         .iter()
         .any(|c| is_disruption_target(c) && text(c, &["reason"]) == PREEMPTION_REASON)
@@ -105,7 +115,7 @@ fn with_disruption_target(pod: &Value, scheduler: &str, now: &str) -> Option<Vec
     }
     conditions.retain(|c| !is_disruption_target(c));
     let mut condition = json!({
-        "type": CONDITION, "status": "True", "reason": PREEMPTION_REASON,
+        "type": DISRUPTION_TARGET, "status": "True", "reason": PREEMPTION_REASON,
         "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),
         "lastProbeTime": null, "lastTransitionTime": now,
     });

@@ -47,7 +47,7 @@ pub struct VolumeLimits {
 
 impl CsiNode {
     /// The number of a driver's volumes that can be attached. `None` without a limit.
-    pub fn limit(&self, driver: &str) -> Option<usize> {
+    pub fn volume_limit(&self, driver: &str) -> Option<usize> {
         let mut drivers = self.spec.drivers.iter();
         drivers.find(|d| d.name == driver)?.allocatable.count
     }
@@ -145,7 +145,7 @@ pub struct CsiObjects {
 impl CsiObjects {
     /// Stores a CSINode, or removes a deleted one.
     pub fn set_node(&mut self, node: &Arc<CsiNode>, is_deleted: bool) {
-        super::set(
+        super::insert_or_remove(
             &mut self.nodes,
             node.metadata.name.clone(),
             node,
@@ -155,7 +155,7 @@ impl CsiObjects {
 
     /// Stores a CSIDriver, or removes a deleted one.
     pub fn set_driver(&mut self, driver: &Arc<CsiDriver>, is_deleted: bool) {
-        super::set(
+        super::insert_or_remove(
             &mut self.drivers,
             driver.metadata.name.clone(),
             driver,
@@ -167,14 +167,14 @@ impl CsiObjects {
     pub fn set_capacity(&mut self, capacity: &Arc<CsiStorageCapacity>, is_deleted: bool) {
         let m = &capacity.metadata;
         let key = (m.namespace.clone(), m.name.clone());
-        super::set(&mut self.capacities, key, capacity, is_deleted);
+        super::insert_or_remove(&mut self.capacities, key, capacity, is_deleted);
     }
 
     /// Stores a VolumeAttachment, or removes a deleted one.
     pub fn set_attachment(&mut self, attachment: &Arc<VolumeAttachment>, is_deleted: bool) {
         let node = &attachment.spec.node_name;
         let node_attachments = self.attachments.entry(node.clone()).or_default();
-        super::set(
+        super::insert_or_remove(
             node_attachments,
             attachment.metadata.name.clone(),
             attachment,

@@ -20,7 +20,7 @@ async fn the_condition_of_an_unschedulable_pod_is_written_after_a_conflict() {
     });
     fake.put(known::nodes(), node("a", "1"));
     fake.put(known::pods(), pod("large", "2"));
-    let tasks = start(&fake);
+    let tasks = start_scheduler(&fake);
     fake.wait_for(known::pods(), "be unschedulable", |p| {
         is_unschedulable(&p[0])
     })
@@ -38,7 +38,7 @@ async fn the_deletion_of_a_nominated_pod_frees_its_node() {
     let mut important = pod("important", "2");
     important["spec"]["priority"] = 9.into();
     fake.put(known::pods(), important);
-    let tasks = start(&fake);
+    let tasks = start_scheduler(&fake);
     // The pods are listed by name.
     fake.wait_for(known::pods(), "nominate the node", |p| {
         p[0]["status"]["nominatedNodeName"] == "a"
@@ -50,8 +50,10 @@ async fn the_deletion_of_a_nominated_pod_frees_its_node() {
     })
     .await;
     fake.remove(known::pods(), "ns", "important");
-    fake.wait_for(known::pods(), "bind the small pod", |p| bound(p).len() == 2)
-        .await;
+    fake.wait_for(known::pods(), "bind the small pod", |p| {
+        assigned_nodes(p).len() == 2
+    })
+    .await;
     tasks.stop().await;
 }
 
@@ -70,7 +72,7 @@ async fn a_pod_follows_a_volume_that_was_provisioned_on_another_node() {
     user["spec"]["volumes"] =
         json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
     fake.put(known::pods(), user);
-    let tasks = start(&fake);
+    let tasks = start_scheduler(&fake);
     fake.wait_for(claims, "have a selected node", |c| {
         c[0]["metadata"]["annotations"]["volume.kubernetes.io/selected-node"] == "a"
     })
@@ -88,9 +90,9 @@ async fn a_pod_follows_a_volume_that_was_provisioned_on_another_node() {
     claim["spec"]["volumeName"] = "v".into();
     claim["status"] = json!({"phase": "Bound"});
     fake.put(claims, claim);
-    fake.wait_for(known::pods(), "be bound", |p| !bound(p).is_empty())
+    fake.wait_for(known::pods(), "be bound", |p| !assigned_nodes(p).is_empty())
         .await;
-    assert_eq!(bound(&fake.objects(known::pods())), ["b"]);
+    assert_eq!(assigned_nodes(&fake.objects(known::pods())), ["b"]);
     tasks.stop().await;
 }
 
@@ -115,7 +117,7 @@ async fn a_claim_gets_a_volume_that_changed_while_it_was_reserved() {
     user["spec"]["volumes"] = json!(mounts);
     fake.put(known::pods(), user);
     fake.set_latency(Duration::from_millis(200));
-    let tasks = start(&fake);
+    let tasks = start_scheduler(&fake);
     // The clock is paused: the second volume changes while the reservation of the first is being written.
     tokio::time::sleep(Duration::from_millis(100)).await;
     let mut second = fake.objects(volumes).remove(1);

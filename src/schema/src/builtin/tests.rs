@@ -53,7 +53,7 @@ fn every_definition_parses_and_is_sorted() {
 }
 
 /// `type list_type keys strategy merge_key default` of a property, as one line.
-fn line(path: &str) -> String {
+fn property_summary(path: &str) -> String {
     let (definition, property) = path.split_once('/').unwrap();
     let d = Schemas::builtin()
         .definition(&format!("io.k8s.{definition}"))
@@ -144,7 +144,7 @@ fn properties_have_the_types_and_strategies_of_kubernetes() {
             "Time Unset []    Null",
         ),
     ] {
-        assert_eq!(line(path), expected, "{path}");
+        assert_eq!(property_summary(path), expected, "{path}");
     }
     let selector = Schemas::builtin()
         .definition("io.k8s.api.core.v1.ServiceSpec")

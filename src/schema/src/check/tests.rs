@@ -11,12 +11,12 @@ fn schema(group: &str, version: &str, kind: &str) -> &'static Schema {
     Schemas::builtin().get(group, version, kind).unwrap()
 }
 
-fn checked(schema: &Schema, mut v: Value) -> Value {
+fn normalized(schema: &Schema, mut v: Value) -> Value {
     check(schema, &mut v, Strictness::Strict).unwrap();
     v
 }
 
-fn refused(schema: &Schema, mut v: Value) -> String {
+fn check_error(schema: &Schema, mut v: Value) -> String {
     check(schema, &mut v, Strictness::Strict)
         .unwrap_err()
         .to_string()
@@ -32,7 +32,7 @@ fn deployments_get_the_fields_that_are_never_omitted() {
         },
     });
     assert_eq!(
-        checked(schema("apps", "v1", "Deployment"), d),
+        normalized(schema("apps", "v1", "Deployment"), d),
         json!({
             "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "x"},
             "spec": {
@@ -46,7 +46,7 @@ fn deployments_get_the_fields_that_are_never_omitted() {
 
 #[test]
 fn nested_structs_are_added() {
-    let s = checked(
+    let s = normalized(
         schema("", "v1", "Service"),
         json!({"spec": {"ports": [{"port": 80}]}}),
     );
@@ -54,7 +54,7 @@ fn nested_structs_are_added() {
         s,
         json!({"metadata": {}, "spec": {"ports": [{"port": 80, "targetPort": 0}]}, "status": {"loadBalancer": {}}})
     );
-    let e = checked(
+    let e = normalized(
         schema("discovery.k8s.io", "v1", "EndpointSlice"),
         json!({"endpoints": [{"addresses": ["1.2.3.4"]}]}),
     );
@@ -73,7 +73,7 @@ fn unknown_fields_are_reported_and_dropped() {
     });
     let c = check(schema("", "v1", "Pod"), &mut v, Strictness::Warn).unwrap();
     assert_eq!(
-        c.unknown,
+        c.unknown_fields,
         ["metadata.nope", "nope", "spec.containers[1].bad"]
     );
     assert!(v.get("nope").is_none() && v["spec"]["containers"][1].get("bad").is_none());
@@ -120,38 +120,38 @@ fn errors_of_wrong_types_have_the_text_of_go() {
             scalar::BAD_QUANTITY,
         ),
     ] {
-        assert_eq!(refused(pod, v), expected);
+        assert_eq!(check_error(pod, v), expected);
     }
     assert_eq!(
-        refused(
+        check_error(
             schema("apps", "v1", "Deployment"),
             json!({"spec": {"replicas": 1.5}})
         ),
         "json: cannot unmarshal number 1.5 into Go struct field DeploymentSpec.spec.replicas of type int32"
     );
     assert_eq!(
-        refused(
+        check_error(
             schema("apps", "v1", "Deployment"),
             json!({"spec": {"replicas": 3_000_000_000_i64}})
         ),
         "json: cannot unmarshal number 3000000000 into Go struct field DeploymentSpec.spec.replicas of type int32"
     );
     assert_eq!(
-        refused(schema("", "v1", "Secret"), json!({"data": {"a": "%"}})),
+        check_error(schema("", "v1", "Secret"), json!({"data": {"a": "%"}})),
         "illegal base64 data at input byte 0"
     );
 }
 
 #[test]
 fn null_fields_become_zero_values() {
-    let cm = checked(
+    let cm = normalized(
         schema("", "v1", "ConfigMap"),
         json!({"data": {"a": null}, "binaryData": {}}),
     );
     assert_eq!(cm, json!({"metadata": {}, "data": {"a": ""}}));
-    let secret = checked(schema("", "v1", "Secret"), json!({"data": {"a": null}}));
+    let secret = normalized(schema("", "v1", "Secret"), json!({"data": {"a": null}}));
     assert_eq!(secret["data"], json!({"a": ""}));
-    let np = checked(
+    let np = normalized(
         schema("networking.k8s.io", "v1", "NetworkPolicy"),
         json!({"spec": {"ingress": [null]}}),
     );
@@ -161,7 +161,7 @@ fn null_fields_become_zero_values() {
 #[test]
 fn null_is_an_empty_object() {
     assert_eq!(
-        checked(schema("", "v1", "ConfigMap"), Value::Null),
+        normalized(schema("", "v1", "ConfigMap"), Value::Null),
         json!({"metadata": {}})
     );
 }
@@ -185,7 +185,7 @@ fn maximally_nested_objects_are_checked_and_defaulted() {
 
 #[test]
 fn empty_lists_are_null_in_kinds_that_are_stored_as_protobuf() {
-    let e = checked(
+    let e = normalized(
         schema("discovery.k8s.io", "v1", "EndpointSlice"),
         json!({"endpoints": [], "ports": []}),
     );
@@ -200,7 +200,7 @@ fn empty_lists_are_null_in_kinds_that_are_stored_as_protobuf() {
 
     let crd = schema("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
     assert_eq!(
-        checked(crd, json!({"spec": {"versions": []}}))["spec"]["versions"],
+        normalized(crd, json!({"spec": {"versions": []}}))["spec"]["versions"],
         json!([])
     );
 }
@@ -208,7 +208,7 @@ fn empty_lists_are_null_in_kinds_that_are_stored_as_protobuf() {
 #[test]
 fn json_schemas_keep_their_unions() {
     let crd = schema("apiextensions.k8s.io", "v1", "CustomResourceDefinition");
-    let v = checked(
+    let v = normalized(
         crd,
         json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": {"type": "object", "default": {"a": null}, "properties": {
             "a": {"items": {"type": "string", "enum": [null, 1]}, "additionalProperties": false, "nullable": false},
@@ -223,7 +223,7 @@ fn json_schemas_keep_their_unions() {
 }
 
 /// JSON that resembles a pod.
-fn podlike() -> impl Strategy<Value = Value> {
+fn pod_like_json() -> impl Strategy<Value = Value> {
     let key = prop::sample::select(vec![
         "metadata",
         "spec",
@@ -281,13 +281,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn check_is_idempotent(v in podlike(), kind in prop::sample::select(vec![("", "Pod"), ("apps", "Deployment"), ("", "Service"), ("", "ConfigMap")])) {
+    fn check_is_idempotent(v in pod_like_json(), kind in prop::sample::select(vec![("", "Pod"), ("apps", "Deployment"), ("", "Service"), ("", "ConfigMap")])) {
         let s = schema(kind.0, "v1", kind.1);
         let mut once = v;
         if check(s, &mut once, Strictness::Warn).is_ok() {
             let mut twice = once.clone();
             let again = check(s, &mut twice, Strictness::Strict).unwrap();
-            prop_assert!(again.unknown.is_empty());
+            prop_assert!(again.unknown_fields.is_empty());
             prop_assert_eq!(twice, once);
         }
     }

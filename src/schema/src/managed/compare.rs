@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use serde_json::{Map, Value};
 
 use super::fields::{FieldSet, field_element};
-use super::items::{is_atomic_list, is_atomic_map, step};
+use super::list_items::{is_atomic_list, is_atomic_map, item_step};
 use crate::cursor::SchemaCursor;
 
 /// The differences between an old and a new value.
@@ -26,26 +26,26 @@ impl Comparison {
         self.removed.is_empty() && self.modified.is_empty() && self.added.is_empty()
     }
 
-    pub(super) fn subtract_trees(&mut self, ignored: &FieldSet) {
+    pub(super) fn subtract_subtrees(&mut self, ignored: &FieldSet) {
         for set in [&mut self.removed, &mut self.modified, &mut self.added] {
-            set.subtract_trees(ignored);
+            set.subtract_subtrees(ignored);
         }
     }
 
-    fn attach(&mut self, step: String, child: Comparison) {
+    fn insert_child(&mut self, step: String, child: Comparison) {
         if !child.removed.is_empty() {
-            self.removed.attach(step.clone(), child.removed);
+            self.removed.insert_child(step.clone(), child.removed);
         }
         if !child.modified.is_empty() {
-            self.modified.attach(step.clone(), child.modified);
+            self.modified.insert_child(step.clone(), child.modified);
         }
-        self.added.attach(step, child.added);
+        self.added.insert_child(step, child.added);
     }
 }
 
 /// Fields that no manager can own, because the server sets them or they identify the object.
-const NOT_OWNED: [&str; 2] = ["apiVersion", "kind"];
-const NOT_OWNED_IN_METADATA: [&str; 9] = [
+const UNOWNABLE_FIELDS: [&str; 2] = ["apiVersion", "kind"];
+const UNOWNABLE_METADATA_FIELDS: [&str; 9] = [
     "clusterName",
     "creationTimestamp",
     "generation",
@@ -58,13 +58,13 @@ const NOT_OWNED_IN_METADATA: [&str; 9] = [
 ];
 
 /// Removes the fields that no manager can own.
-pub(super) fn strip(set: &mut FieldSet) {
-    for name in NOT_OWNED {
+pub(super) fn strip_unownable_fields(set: &mut FieldSet) {
+    for name in UNOWNABLE_FIELDS {
         set.children.remove(&field_element(name));
     }
     if let Some(metadata) = set.children.get_mut("f:metadata") {
         metadata.contains_self = false;
-        for name in NOT_OWNED_IN_METADATA {
+        for name in UNOWNABLE_METADATA_FIELDS {
             metadata.children.remove(&field_element(name));
         }
         if metadata.is_empty() {
@@ -75,13 +75,13 @@ pub(super) fn strip(set: &mut FieldSet) {
 
 /// Compares two objects, except for fields that no manager can own.
 pub(super) fn compare_objects(cursor: SchemaCursor<'_>, old: &Value, new: &Value) -> Comparison {
-    let mut found = Comparison::default();
+    let mut comparison = Comparison::default();
     compare_fields(
         Some(cursor),
         as_map(Some(old)),
         as_map(Some(new)),
-        &mut found,
-        |name| NOT_OWNED.contains(&name) || name == "metadata",
+        &mut comparison,
+        |name| UNOWNABLE_FIELDS.contains(&name) || name == "metadata",
     );
     let cursor = cursor.field("metadata");
     let mut metadata = Comparison::default();
@@ -90,10 +90,10 @@ pub(super) fn compare_objects(cursor: SchemaCursor<'_>, old: &Value, new: &Value
         as_map(old.get("metadata")),
         as_map(new.get("metadata")),
         &mut metadata,
-        |name| NOT_OWNED_IN_METADATA.contains(&name),
+        |name| UNOWNABLE_METADATA_FIELDS.contains(&name),
     );
-    found.attach(field_element("metadata"), metadata);
-    found
+    comparison.insert_child(field_element("metadata"), metadata);
+    comparison
 }
 
 static NO_FIELDS: LazyLock<Map<String, Value>> = LazyLock::new(Map::new);
@@ -106,12 +106,12 @@ fn compare(
     cursor: Option<SchemaCursor<'_>>,
     old: Option<&Value>,
     new: Option<&Value>,
-    found: &mut Comparison,
+    comparison: &mut Comparison,
 ) {
     let (old, new) = match (old, new) {
         (Some(old), Some(new)) => (old, new),
-        (None, Some(new)) => return add_all_fields(cursor, new, &mut found.added),
-        (Some(old), None) => return add_all_fields(cursor, old, &mut found.removed),
+        (None, Some(new)) => return add_all_fields(cursor, new, &mut comparison.added),
+        (Some(old), None) => return add_all_fields(cursor, old, &mut comparison.removed),
         (None, None) => return,
     };
     match (old, new) {
@@ -119,27 +119,31 @@ fn compare(
         (Value::Object(o), Value::Object(n))
             if !is_atomic_map(cursor) && (!o.is_empty() || !n.is_empty()) =>
         {
-            compare_fields(cursor, o, n, found, |_| false);
+            compare_fields(cursor, o, n, comparison, |_| false);
         }
         (Value::Object(m), Value::Null) | (Value::Null, Value::Object(m))
             if !is_atomic_map(cursor) && !m.is_empty() =>
         {
-            compare_fields(cursor, as_map(Some(old)), as_map(Some(new)), found, |_| {
-                false
-            });
+            compare_fields(
+                cursor,
+                as_map(Some(old)),
+                as_map(Some(new)),
+                comparison,
+                |_| false,
+            );
         }
         (Value::Array(o), Value::Array(n))
             if !is_atomic_list(cursor) && (!o.is_empty() || !n.is_empty()) =>
         {
-            compare_items(cursor, o, n, found);
+            compare_items(cursor, o, n, comparison);
         }
         (Value::Null, Value::Array(n)) if !is_atomic_list(cursor) && !n.is_empty() => {
-            compare_items(cursor, &[], n, found);
+            compare_items(cursor, &[], n, comparison);
         }
         (Value::Array(o), Value::Null) if !is_atomic_list(cursor) && !o.is_empty() => {
-            compare_items(cursor, o, &[], found);
+            compare_items(cursor, o, &[], comparison);
         }
-        (old, new) => found.modified.contains_self = old != new,
+        (old, new) => comparison.modified.contains_self = old != new,
     }
 }
 
@@ -154,9 +158,9 @@ fn add_all_fields(cursor: Option<SchemaCursor<'_>>, value: &Value, set: &mut Fie
             }
         }
         Value::Array(items) if !is_atomic_list(cursor) => {
-            let mut found = Comparison::default();
-            compare_items(cursor, &[], items, &mut found);
-            set.children = found.added.children;
+            let mut comparison = Comparison::default();
+            compare_items(cursor, &[], items, &mut comparison);
+            set.children = comparison.added.children;
         }
         _ => {}
     }
@@ -166,7 +170,7 @@ fn compare_fields(
     cursor: Option<SchemaCursor<'_>>,
     old: &Map<String, Value>,
     new: &Map<String, Value>,
-    found: &mut Comparison,
+    comparison: &mut Comparison,
     skipped: impl Fn(&str) -> bool,
 ) {
     let mut compare_field = |name: &str, old: Option<&Value>, new: Option<&Value>| {
@@ -176,7 +180,7 @@ fn compare_fields(
         let mut child = Comparison::default();
         compare(cursor.and_then(|s| s.field(name)), old, new, &mut child);
         if !child.is_empty() {
-            found.attach(field_element(name), child);
+            comparison.insert_child(field_element(name), child);
         }
     };
     let (mut olds, mut news) = (old.iter().peekable(), new.iter().peekable());
@@ -208,18 +212,18 @@ fn compare_items(
     cursor: Option<SchemaCursor<'_>>,
     old: &[Value],
     new: &[Value],
-    found: &mut Comparison,
+    comparison: &mut Comparison,
 ) {
     let Some(list) = cursor else { return };
     let mut items: BTreeMap<String, ItemsWithKey<'_>> = BTreeMap::new();
     // Items without keys have no owner; validation reports them.
     for item in old {
-        if let Ok(step) = step(list, item) {
+        if let Ok(step) = item_step(list, item) {
             items.entry(step).or_default().0.push(item);
         }
     }
     for item in new {
-        if let Ok(step) = step(list, item) {
+        if let Ok(step) = item_step(list, item) {
             items.entry(step).or_default().1.push(item);
         }
     }
@@ -240,7 +244,7 @@ fn compare_items(
                 child.added.contains_self = true;
             }
         }
-        found.attach(step, child);
+        comparison.insert_child(step, child);
     }
 }
 
@@ -251,16 +255,18 @@ pub(super) fn applied_fields(cursor: Option<SchemaCursor<'_>>, value: &Value) ->
         Value::Object(map) if !is_atomic_map(cursor) => {
             for (name, value) in map {
                 let mut child = applied_fields(cursor.and_then(|s| s.field(name)), value);
-                let declared = cursor.and_then(|s| s.declared(name)).is_some();
+                let declared = cursor.and_then(|s| s.declared_property(name)).is_some();
                 let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
                 child.contains_self |= empty || !declared;
-                set.attach(field_element(name), child);
+                set.insert_child(field_element(name), child);
             }
         }
         Value::Array(items) if !is_atomic_list(cursor) => {
             let Some(list) = cursor else { return set };
             for item in items {
-                let Ok(step) = step(list, item) else { continue };
+                let Ok(step) = item_step(list, item) else {
+                    continue;
+                };
                 let child = match set.children.get(&step) {
                     // For duplicate items only the item is owned, not its fields.
                     Some(_) => FieldSet::default(),
@@ -275,7 +281,7 @@ pub(super) fn applied_fields(cursor: Option<SchemaCursor<'_>>, value: &Value) ->
                 );
             }
         }
-        Value::Null if cursor.is_some_and(SchemaCursor::is_map_or_list) => {}
+        Value::Null if cursor.is_some_and(SchemaCursor::is_granular) => {}
         _ => set.contains_self = true,
     }
     set

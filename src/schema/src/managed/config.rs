@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::fields::printed;
-use super::items::{is_atomic_list, step};
+use super::fields::format_step;
+use super::list_items::{is_atomic_list, item_step};
 use super::{ApplyError, WriteContext};
 use crate::cursor::SchemaCursor;
 use crate::schema::Type;
@@ -117,19 +117,19 @@ fn check_items(list: SchemaCursor<'_>, items: &[Value], path: &str, errors: &mut
             check_value(list.items(), item, &format!("{path}[{i}]"), errors);
             continue;
         }
-        match step(list, item) {
+        match item_step(list, item) {
             Err(reason) => errors.push(format!("{path}: element {i}: {reason}")),
             Ok(step) => {
                 check_value(
                     list.items(),
                     item,
-                    &format!("{path}{}", printed(&step)),
+                    &format!("{path}{}", format_step(&step)),
                     errors,
                 );
                 if !seen.insert(step.clone()) {
                     errors.push(format!(
                         "{path}: duplicate entries for key {}",
-                        printed(&step)
+                        format_step(&step)
                     ));
                 }
             }

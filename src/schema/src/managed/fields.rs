@@ -88,7 +88,7 @@ impl FieldSet {
     }
 
     /// Adds a set below this path element, if it is not empty.
-    pub(super) fn attach(&mut self, step: String, child: FieldSet) {
+    pub(super) fn insert_child(&mut self, step: String, child: FieldSet) {
         if !child.is_empty() {
             self.children.insert(step, child);
         }
@@ -109,23 +109,23 @@ impl FieldSet {
     /// Removes the paths of another set, but not the paths below them.
     pub(super) fn subtract(&mut self, other: &FieldSet) {
         self.contains_self &= !other.contains_self;
-        self.each_common(other, Self::subtract);
+        self.update_common_children(other, Self::subtract);
     }
 
     /// Removes the paths of another set, and all paths below them.
-    pub(super) fn subtract_trees(&mut self, other: &FieldSet) {
+    pub(super) fn subtract_subtrees(&mut self, other: &FieldSet) {
         if other.contains_self {
             *self = Self::default();
         } else {
-            self.each_common(other, Self::subtract_trees);
+            self.update_common_children(other, Self::subtract_subtrees);
         }
     }
 
-    fn each_common(&mut self, other: &FieldSet, change: fn(&mut FieldSet, &FieldSet)) {
-        for (step, theirs) in &other.children {
-            if let Some(ours) = self.children.get_mut(step) {
-                change(ours, theirs);
-                if ours.is_empty() {
+    fn update_common_children(&mut self, other: &FieldSet, change: fn(&mut FieldSet, &FieldSet)) {
+        for (step, other_child) in &other.children {
+            if let Some(child) = self.children.get_mut(step) {
+                change(child, other_child);
+                if child.is_empty() {
                     self.children.remove(step);
                 }
             }
@@ -138,9 +138,9 @@ impl FieldSet {
             contains_self: self.contains_self && other.contains_self,
             ..Self::default()
         };
-        for (step, ours) in &self.children {
-            if let Some(theirs) = other.children.get(step) {
-                common.attach(step.clone(), ours.intersection(theirs));
+        for (step, child) in &self.children {
+            if let Some(other_child) = other.children.get(step) {
+                common.insert_child(step.clone(), child.intersection(other_child));
             }
         }
         common
@@ -152,7 +152,7 @@ impl FieldSet {
             && self
                 .children
                 .iter()
-                .all(|(step, ours)| other.children.get(step).is_some_and(|t| ours.is_subset(t)))
+                .all(|(step, child)| other.children.get(step).is_some_and(|t| child.is_subset(t)))
     }
 
     /// Adds the declared properties that are ancestors of each path, such as `spec` for
@@ -162,7 +162,7 @@ impl FieldSet {
         for (step, child) in children {
             let (declared, below) = match step.strip_prefix("f:") {
                 Some(name) => (
-                    cursor.and_then(|s| s.declared(name)).is_some(),
+                    cursor.and_then(|s| s.declared_property(name)).is_some(),
                     cursor.and_then(|s| s.field(name)),
                 ),
                 None => (false, cursor.and_then(SchemaCursor::items)),
@@ -182,7 +182,7 @@ impl FieldSet {
     }
 
     fn collect_paths(&self, prefix: &str, paths: &mut Vec<String>) {
-        let path_to = |step: &str| format!("{prefix}{}", printed(step));
+        let path_to = |step: &str| format!("{prefix}{}", format_step(step));
         paths.extend(
             self.children
                 .iter()
@@ -202,7 +202,7 @@ pub(super) fn field_element(name: &str) -> String {
 }
 
 /// Formats a path element as in conflict messages: `.name`, `[name="c"]`, `[="value"]`, `[0]`.
-pub(super) fn printed(step: &str) -> String {
+pub(super) fn format_step(step: &str) -> String {
     let (kind, rest) = step.split_at(step.len().min(2));
     match kind {
         "f:" => format!(".{rest}"),
@@ -259,13 +259,13 @@ mod tests {
     }
 
     #[test]
-    fn differences() {
+    fn paths_and_subtrees_are_subtracted() {
         let all = set(json!({"f:a": {".": {}, "f:b": {}, "f:c": {}}}));
         let mut some = all.clone();
         some.subtract(&set(json!({"f:a": {}})));
         assert_eq!(some, set(json!({"f:a": {"f:b": {}, "f:c": {}}})));
         let mut none = all.clone();
-        none.subtract_trees(&set(json!({"f:a": {}})));
+        none.subtract_subtrees(&set(json!({"f:a": {}})));
         assert!(none.is_empty());
         assert_eq!(
             FieldSet::from_paths(&[&["a", "b"]]),

@@ -9,7 +9,7 @@ use super::fields::FieldSet;
 pub const UPDATE_MANAGERS_MAX: usize = 10;
 
 /// The manager of merged entries.
-const ANCIENT: &str = "ancient-changes";
+const ANCIENT_CHANGES_MANAGER: &str = "ancient-changes";
 
 /// The operation by which a manager owns fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +43,7 @@ pub(super) struct Manager {
 
 impl Manager {
     /// Whether both entries belong to the same manager and operation. For `Apply`, the version does not matter.
-    pub(super) fn is(&self, other: &Manager) -> bool {
+    pub(super) fn has_same_identity(&self, other: &Manager) -> bool {
         self.operation == other.operation
             && self.name == other.name
             && self.subresource == other.subresource
@@ -51,7 +51,7 @@ impl Manager {
     }
 
     /// The manager, formatted as in conflict messages.
-    pub(super) fn described(&self) -> String {
+    pub(super) fn conflict_name(&self) -> String {
         let mut text = format!("{:?}", self.name);
         if !self.subresource.is_empty() {
             text += &format!(" with subresource {:?}", self.subresource);
@@ -62,7 +62,7 @@ impl Manager {
         text
     }
 
-    fn order(&self) -> impl Ord + '_ {
+    fn sort_key(&self) -> impl Ord + '_ {
         (
             self.operation,
             &self.time,
@@ -132,9 +132,9 @@ pub(super) fn decode(list: Option<Value>) -> Option<Vec<Manager>> {
 /// Sets an object's `managedFields`, or removes it if there are no managers.
 pub(super) fn encode(object: &mut Value, mut managers: Vec<Manager>) {
     managers.retain(|m| !m.fields.is_empty());
-    managers.sort_by(|a, b| a.order().cmp(&b.order()));
+    managers.sort_by(|a, b| a.sort_key().cmp(&b.sort_key()));
     let list: Vec<Value> = managers.into_iter().map(Manager::encode).collect();
-    set(
+    set_managed_fields(
         object,
         if list.is_empty() {
             None
@@ -145,7 +145,7 @@ pub(super) fn encode(object: &mut Value, mut managers: Vec<Manager>) {
 }
 
 /// Removes `managedFields` from an object, and returns it.
-pub(super) fn take(object: &mut Value) -> Option<Value> {
+pub(super) fn take_managed_fields(object: &mut Value) -> Option<Value> {
     object
         .get_mut("metadata")?
         .as_object_mut()?
@@ -153,7 +153,7 @@ pub(super) fn take(object: &mut Value) -> Option<Value> {
 }
 
 /// Sets `managedFields` of an object that has metadata.
-pub(super) fn set(object: &mut Value, list: Option<Value>) {
+pub(super) fn set_managed_fields(object: &mut Value, list: Option<Value>) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
         return;
     };
@@ -164,8 +164,8 @@ pub(super) fn set(object: &mut Value, list: Option<Value>) {
 }
 
 /// Adds fields to a manager, and updates its time.
-pub(super) fn add(managers: &mut Vec<Manager>, changed: Manager) {
-    match managers.iter_mut().find(|m| m.is(&changed)) {
+pub(super) fn add_or_merge(managers: &mut Vec<Manager>, changed: Manager) {
+    match managers.iter_mut().find(|m| m.has_same_identity(&changed)) {
         Some(manager) => {
             manager.fields.union_with(changed.fields);
             manager.time = changed.time;
@@ -175,7 +175,7 @@ pub(super) fn add(managers: &mut Vec<Manager>, changed: Manager) {
 }
 
 /// Merges the oldest updates beyond [`UPDATE_MANAGERS_MAX`] into one entry for each version.
-pub(super) fn cap(managers: &mut Vec<Manager>) {
+pub(super) fn cap_update_managers(managers: &mut Vec<Manager>) {
     let mut updates: Vec<usize> = (0..managers.len())
         .filter(|i| managers[*i].operation == Operation::Update)
         .collect();
@@ -183,7 +183,7 @@ pub(super) fn cap(managers: &mut Vec<Manager>) {
     if count <= UPDATE_MANAGERS_MAX {
         return;
     }
-    updates.sort_by(|a, b| managers[*a].order().cmp(&managers[*b].order()));
+    updates.sort_by(|a, b| managers[*a].sort_key().cmp(&managers[*b].sort_key()));
     // If an API version has only one old entry, that entry keeps its manager name.
     let mut buckets: Vec<Vec<usize>> = Vec::new();
     for i in updates {
@@ -203,7 +203,7 @@ pub(super) fn cap(managers: &mut Vec<Manager>) {
     }
     for bucket in buckets.iter().filter(|b| b.len() > 1) {
         let mut merged = Manager {
-            name: ANCIENT.into(),
+            name: ANCIENT_CHANGES_MANAGER.into(),
             subresource: String::new(),
             ..managers[bucket[0]].clone()
         };

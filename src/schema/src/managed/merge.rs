@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use super::fields::{FieldSet, field_element};
-use super::items::{is_atomic_list, is_atomic_map, step};
+use super::list_items::{is_atomic_list, is_atomic_map, item_step};
 use crate::cursor::SchemaCursor;
 
 /// The live value with the fields of the configuration, which takes precedence.
@@ -69,7 +69,7 @@ fn merge_items(cursor: Option<SchemaCursor<'_>>, live: &[Value], config: &[Value
         let steps = items
             .iter()
             .enumerate()
-            .filter_map(|(i, item)| Some((step(list, item).ok()?, i)));
+            .filter_map(|(i, item)| Some((item_step(list, item).ok()?, i)));
         steps.collect()
     };
     let (live_steps, config_steps) = (keyed(live), keyed(config));
@@ -142,7 +142,11 @@ fn merge_items(cursor: Option<SchemaCursor<'_>>, live: &[Value], config: &[Value
 }
 
 /// The value without these fields. Values that lose all of their parts become null.
-pub(super) fn remove(cursor: Option<SchemaCursor<'_>>, value: &Value, fields: &FieldSet) -> Value {
+pub(super) fn without_fields(
+    cursor: Option<SchemaCursor<'_>>,
+    value: &Value,
+    fields: &FieldSet,
+) -> Value {
     match value {
         Value::Object(map) if !map.is_empty() => {
             let mut kept = Map::new();
@@ -152,7 +156,7 @@ pub(super) fn remove(cursor: Option<SchemaCursor<'_>>, value: &Value, fields: &F
                     Some(child) => {
                         kept.insert(
                             name.clone(),
-                            remove(cursor.and_then(|s| s.field(name)), value, child),
+                            without_fields(cursor.and_then(|s| s.field(name)), value, child),
                         );
                     }
                     None => {
@@ -172,9 +176,12 @@ pub(super) fn remove(cursor: Option<SchemaCursor<'_>>, value: &Value, fields: &F
             };
             let mut kept = Vec::with_capacity(items.len());
             for item in items {
-                match step(list, item).ok().and_then(|s| fields.children.get(&s)) {
+                match item_step(list, item)
+                    .ok()
+                    .and_then(|s| fields.children.get(&s))
+                {
                     Some(child) if child.contains_self => {}
-                    Some(child) => kept.push(remove(list.items(), item, child)),
+                    Some(child) => kept.push(without_fields(list.items(), item, child)),
                     None => kept.push(item.clone()),
                 }
             }
@@ -226,7 +233,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cursor::tests::workload;
+    use crate::cursor::tests::workload_schema;
 
     fn list(names: &[&str]) -> Value {
         Value::from(
@@ -238,7 +245,7 @@ mod tests {
     }
 
     fn merged_names(live: &[&str], config: &[&str]) -> Vec<String> {
-        let schema = workload();
+        let schema = workload_schema();
         let object = |names: &[&str]| json!({"spec": {"containers": list(names)}});
         let merged = merge(
             Some(SchemaCursor::root(&schema)),
@@ -266,11 +273,11 @@ mod tests {
 
     #[test]
     fn removing_all_fields_leaves_null() {
-        let schema = workload();
+        let schema = workload_schema();
         let cursor = Some(SchemaCursor::root(&schema));
         let object = json!({"metadata": {"labels": {"a": "1"}, "finalizers": ["x", "y"]}, "data": {"k": "v"}});
         let fields = json!({"f:metadata": {"f:labels": {"f:a": {}}, "f:finalizers": {"v:\"x\"": {}}}, "f:data": {}});
-        let mut got = remove(cursor, &object, &FieldSet::from_value(fields).unwrap());
+        let mut got = without_fields(cursor, &object, &FieldSet::from_value(fields).unwrap());
         assert_eq!(
             got,
             json!({"metadata": {"labels": null, "finalizers": ["y"]}})
@@ -281,7 +288,7 @@ mod tests {
 
     #[test]
     fn empty_objects_have_the_fields_that_are_never_omitted() {
-        let schema = workload();
+        let schema = workload_schema();
         let empty = empty_object(SchemaCursor::root(&schema));
         assert_eq!(
             empty,

@@ -4,7 +4,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::cursor::tests::workload;
+use crate::cursor::tests::workload_schema;
 
 const T1: &str = "2026-01-01T00:00:01Z";
 const T2: &str = "2026-01-01T00:00:02Z";
@@ -15,8 +15,8 @@ fn ctx<'a>(manager: &'a str, now: &'a str) -> WriteContext<'a> {
         api_version: "v1",
         subresource: "",
         now,
-        ignored: None,
-        versions: &[],
+        ignored_fields: None,
+        other_version_changes: &[],
     }
 }
 
@@ -24,13 +24,13 @@ fn deployment(containers: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": "Workload", "metadata": {"name": "d"}, "spec": {"containers": containers}})
 }
 
-fn written(old: Option<&Value>, new: &Value, ctx: &WriteContext<'_>) -> Value {
+fn after_write(old: Option<&Value>, new: &Value, ctx: &WriteContext<'_>) -> Value {
     let mut new = new.clone();
-    on_write(&workload(), old, &mut new, ctx);
+    update_managed_fields(&workload_schema(), old, &mut new, ctx);
     new
 }
 
-fn stored(mut object: Value) -> Value {
+fn with_uid(mut object: Value) -> Value {
     object["metadata"]["uid"] = "u".into();
     object
 }
@@ -60,7 +60,7 @@ fn a_create_owns_all_of_its_fields() {
             "strategy": {"type": "Recreate"}},
         "status": {},
     });
-    let got = written(None, &object, &ctx("one", T1));
+    let got = after_write(None, &object, &ctx("one", T1));
     let fields = json!({
         "f:metadata": {"f:labels": {".": {}, "f:a": {}}, "f:finalizers": {".": {}, "v:\"x/y\"": {}}},
         "f:spec": {
@@ -78,9 +78,9 @@ fn a_create_owns_all_of_its_fields() {
 
 #[test]
 fn an_update_owns_the_fields_that_it_changes() {
-    let data = |data: Value| stored(json!({"metadata": {"name": "c"}, "data": data}));
-    let one = stored(written(None, &data(json!({"a": "1"})), &ctx("one", T1)));
-    let two = written(
+    let data = |data: Value| with_uid(json!({"metadata": {"name": "c"}, "data": data}));
+    let one = with_uid(after_write(None, &data(json!({"a": "1"})), &ctx("one", T1)));
+    let two = after_write(
         Some(&one),
         &data(json!({"a": "2", "b": "1"})),
         &ctx("two", T2),
@@ -90,7 +90,7 @@ fn an_update_owns_the_fields_that_it_changes() {
         owner("two", T2, json!({"f:data": {"f:a": {}, "f:b": {}}})),
     ];
     assert_eq!(owners(&two), expected);
-    let removed = written(Some(&two), &data(json!({"a": "2"})), &ctx("three", T2));
+    let removed = after_write(Some(&two), &data(json!({"a": "2"})), &ctx("three", T2));
     let expected = [
         owner("one", T1, json!({"f:data": {}})),
         owner("two", T2, json!({"f:data": {"f:a": {}}})),
@@ -100,37 +100,37 @@ fn an_update_owns_the_fields_that_it_changes() {
         expected,
         "a manager that only removes fields owns nothing"
     );
-    let same = written(Some(&two), &two, &ctx("three", T2));
+    let same = after_write(Some(&two), &two, &ctx("three", T2));
     assert_eq!(same, two);
 }
 
 #[test]
-fn managed_fields_can_be_reset_and_are_then_not_kept() {
-    let object = stored(json!({"metadata": {"name": "c"}, "data": {"a": "1"}}));
-    let live = written(None, &object, &ctx("one", T1));
+fn managed_fields_can_be_reset_and_are_then_no_longer_tracked() {
+    let object = with_uid(json!({"metadata": {"name": "c"}, "data": {"a": "1"}}));
+    let live = after_write(None, &object, &ctx("one", T1));
     let mut reset = live.clone();
     reset["metadata"]["managedFields"] = json!([]);
-    let untracked = written(Some(&live), &reset, &ctx("two", T2));
+    let untracked = after_write(Some(&live), &reset, &ctx("two", T2));
     assert_eq!(untracked["metadata"].get("managedFields"), None);
     let mut changed = untracked.clone();
     changed["data"]["b"] = "2".into();
     assert_eq!(
-        written(Some(&untracked), &changed, &ctx("two", T2))["metadata"].get("managedFields"),
+        after_write(Some(&untracked), &changed, &ctx("two", T2))["metadata"].get("managedFields"),
         None
     );
 
     reset["metadata"]["managedFields"] = json!([{}]);
-    assert_eq!(written(Some(&live), &reset, &ctx("two", T2)), untracked);
+    assert_eq!(after_write(Some(&live), &reset, &ctx("two", T2)), untracked);
     reset["metadata"]["managedFields"] = json!([{"manager": "x", "operation": "Nope"}]);
     assert_eq!(
-        written(Some(&live), &reset, &ctx("two", T2)),
+        after_write(Some(&live), &reset, &ctx("two", T2)),
         live,
         "malformed managedFields are ignored"
     );
 }
 
 #[test]
-fn owners_of_another_version_lose_what_changes_there() {
+fn managers_of_another_version_lose_the_fields_that_change_in_that_version() {
     let labelled = |name: &str, value: &str| {
         let labels = json!({ name: value });
         json!({"apiVersion": "v1", "kind": "Workload", "metadata": {"name": "d", "uid": "u", "labels": labels}})
@@ -143,14 +143,14 @@ fn owners_of_another_version_lose_what_changes_there() {
     assert_eq!(manager_api_versions(&live), BTreeSet::from(["v0"]));
     let (before, after) = (labelled("old-name", "1"), labelled("old-name", "2"));
     let versions = [VersionChanges::between(
-        &workload(),
+        &workload_schema(),
         "v0",
         &before,
         &after,
         None,
     )];
     let two = WriteContext {
-        versions: &versions,
+        other_version_changes: &versions,
         ..ctx("two", T2)
     };
     let changed = labelled("new-name", "2");
@@ -160,12 +160,15 @@ fn owners_of_another_version_lose_what_changes_there() {
             .unwrap()
             .len()
     };
-    assert_eq!(owners(&written(Some(&live), &changed, &two)), 1);
-    assert_eq!(owners(&written(Some(&live), &changed, &ctx("two", T2))), 2);
+    assert_eq!(owners(&after_write(Some(&live), &changed, &two)), 1);
+    assert_eq!(
+        owners(&after_write(Some(&live), &changed, &ctx("two", T2))),
+        2
+    );
     let mut config = changed;
     config["metadata"].as_object_mut().unwrap().remove("uid");
     let Err(ApplyError::Conflicts(conflicts)) =
-        apply(&workload(), Some(&live), &config, &two, false)
+        apply(&workload_schema(), Some(&live), &config, &two, false)
     else {
         panic!("another manager owns the label");
     };
@@ -174,18 +177,18 @@ fn owners_of_another_version_lose_what_changes_there() {
 
 #[test]
 fn subresources_have_separate_entries_and_reset_fields() {
-    let live = stored(written(None, &deployment(&json!([])), &ctx("one", T1)));
+    let live = with_uid(after_write(None, &deployment(&json!([])), &ctx("one", T1)));
     let mut new = live.clone();
     new["status"] = json!({"replicas": 1});
     new["spec"]["replicas"] = 5.into();
     new["metadata"]["managedFields"] = json!([]);
     let ignored = FieldSet::from_paths(&[&["spec"]]);
-    let got = written(
+    let got = after_write(
         Some(&live),
         &new,
         &WriteContext {
             subresource: "status",
-            ignored: Some(&ignored),
+            ignored_fields: Some(&ignored),
             ..ctx("one", T2)
         },
     );
@@ -200,14 +203,14 @@ fn subresources_have_separate_entries_and_reset_fields() {
 
 #[test]
 fn the_oldest_updates_are_merged() {
-    let mut live = stored(json!({"metadata": {"name": "c"}, "data": {}}));
+    let mut live = with_uid(json!({"metadata": {"name": "c"}, "data": {}}));
     for i in 0..12 {
         let mut new = live.clone();
         new["data"][format!("k{i:02}")] = "v".into();
         let now = format!("2026-01-01T00:00:{i:02}Z");
         let manager = format!("m{i:02}");
         let old = (i > 0).then_some(&live);
-        live = written(old, &new, &ctx(&manager, &now));
+        live = after_write(old, &new, &ctx(&manager, &now));
     }
     let got = owners(&live);
     assert_eq!(got.len(), UPDATE_MANAGERS_MAX);
@@ -222,7 +225,7 @@ fn the_oldest_updates_are_merged() {
 
 #[test]
 fn times_are_kept_if_nothing_else_changes() {
-    let live = stored(written(None, &deployment(&json!([])), &ctx("one", T1)));
+    let live = with_uid(after_write(None, &deployment(&json!([])), &ctx("one", T1)));
     let mut new = live.clone();
     new["metadata"]["managedFields"][0]["time"] = T2.into();
     keep_times_if_unchanged(&live, &mut new);
@@ -238,13 +241,13 @@ fn config(labels: &Value, spec: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": "Workload", "metadata": {"name": "d", "labels": labels}, "spec": spec})
 }
 
-fn applied(
+fn after_apply(
     live: Option<&Value>,
     config: &Value,
     manager: &str,
     force: bool,
 ) -> Result<Value, ApplyError> {
-    apply(&workload(), live, config, &ctx(manager, T1), force).map(stored)
+    apply(&workload_schema(), live, config, &ctx(manager, T1), force).map(with_uid)
 }
 
 #[test]
@@ -253,7 +256,7 @@ fn appliers_own_exactly_their_configuration() {
         &json!({"a": "1"}),
         &json!({"containers": [{"name": "c", "image": "i"}], "strategy": {"type": "x"}}),
     );
-    let got = applied(None, &first, "m1", false).unwrap();
+    let got = after_apply(None, &first, "m1", false).unwrap();
     let fields = json!({
         "f:metadata": {"f:labels": {"f:a": {}}},
         "f:spec": {
@@ -263,12 +266,12 @@ fn appliers_own_exactly_their_configuration() {
     });
     assert_eq!(owners(&got), [owner("m1", T1, fields)]);
     assert_eq!(got["metadata"]["managedFields"][0]["operation"], "Apply");
-    assert_eq!(applied(Some(&got), &first, "m1", false), Ok(got));
+    assert_eq!(after_apply(Some(&got), &first, "m1", false), Ok(got));
 }
 
 #[test]
 fn conflicts_name_the_manager_and_the_field() {
-    let live = applied(
+    let live = after_apply(
         None,
         &config(&json!({"diff": "a"}), &json!({"replicas": 1})),
         "m1",
@@ -276,19 +279,19 @@ fn conflicts_name_the_manager_and_the_field() {
     )
     .unwrap();
     let other = config(&json!({"diff": "b"}), &json!({"replicas": 1}));
-    let error = applied(Some(&live), &other, "m2", false).unwrap_err();
+    let error = after_apply(Some(&live), &other, "m2", false).unwrap_err();
     assert_eq!(
         error.to_string(),
         "Apply failed with 1 conflict: conflict with \"m1\": .metadata.labels.diff"
     );
     assert_eq!(error.code(), 409);
     let both = config(&json!({"diff": "b"}), &json!({"replicas": 2}));
-    let error = applied(Some(&live), &both, "m2", false).unwrap_err();
+    let error = after_apply(Some(&live), &both, "m2", false).unwrap_err();
     assert_eq!(
         error.to_string(),
         "Apply failed with 2 conflicts: conflicts with \"m1\":\n- .metadata.labels.diff\n- .spec.replicas"
     );
-    let forced = applied(Some(&live), &other, "m2", true).unwrap();
+    let forced = after_apply(Some(&live), &other, "m2", true).unwrap();
     let expected = [
         owner("m1", T1, json!({"f:spec": {"f:replicas": {}}})),
         owner(
@@ -303,8 +306,8 @@ fn conflicts_name_the_manager_and_the_field() {
 #[test]
 fn conflicts_with_updates_name_the_version() {
     let object = config(&json!({}), &json!({"replicas": 1}));
-    let live = stored(written(None, &object, &ctx("hand", T1)));
-    let error = applied(
+    let live = with_uid(after_write(None, &object, &ctx("hand", T1)));
+    let error = after_apply(
         Some(&live),
         &config(&json!({}), &json!({"replicas": 2})),
         "m1",
@@ -316,8 +319,8 @@ fn conflicts_with_updates_name_the_version() {
         "Apply failed with 1 conflict: conflict with \"hand\" using v1: .spec.replicas"
     );
     let mut unowned = live;
-    managers::set(&mut unowned, None);
-    let error = applied(
+    managers::set_managed_fields(&mut unowned, None);
+    let error = after_apply(
         Some(&unowned),
         &config(&json!({}), &json!({"replicas": 2})),
         "m1",
@@ -335,10 +338,10 @@ fn conflicts_with_updates_name_the_version() {
     unowned["status"] = json!({"replicas": 1});
     let status = FieldSet::from_paths(&[&["status"]]);
     let main = WriteContext {
-        ignored: Some(&status),
+        ignored_fields: Some(&status),
         ..ctx("m1", T1)
     };
-    let got = apply(&workload(), Some(&unowned), &object, &main, false).unwrap();
+    let got = apply(&workload_schema(), Some(&unowned), &object, &main, false).unwrap();
     let before = owner(
         "before-first-apply",
         T1,
@@ -357,16 +360,16 @@ fn fields_that_are_no_longer_applied_are_removed_unless_owned() {
         &json!({"a": "1", "b": "2"}),
         &json!({"containers": [{"name": "c", "image": "i"}, {"name": "d"}]}),
     );
-    let mut live = applied(None, &first, "m1", false).unwrap();
+    let mut live = after_apply(None, &first, "m1", false).unwrap();
     live["spec"]["containers"][0]["args"] = json!(["set by a default"]);
     let shared = config(&json!({"a": "1"}), &json!({"containers": [{"name": "d"}]}));
-    let live = applied(Some(&live), &shared, "m2", false).unwrap();
+    let live = after_apply(Some(&live), &shared, "m2", false).unwrap();
     let none = json!({"apiVersion": "v1", "kind": "Workload", "metadata": {"name": "d"}});
-    let got = applied(Some(&live), &none, "m1", false).unwrap();
+    let got = after_apply(Some(&live), &none, "m1", false).unwrap();
     assert_eq!(got["metadata"]["labels"], json!({"a": "1"}));
     assert_eq!(got["spec"]["containers"], json!([{"name": "d"}]));
     assert_eq!(owners(&got).len(), 1);
-    let got = applied(Some(&got), &none, "m2", false).unwrap();
+    let got = after_apply(Some(&got), &none, "m2", false).unwrap();
     assert_eq!(got["metadata"].get("labels"), None);
     assert_eq!(got["spec"].get("containers"), None);
     assert_eq!(got["metadata"].get("managedFields"), None);
@@ -378,15 +381,15 @@ fn list_items_keep_fields_of_other_managers() {
         &json!({}),
         &json!({"containers": [{"name": "c", "image": "i", "env": [{"name": "E", "value": "1"}]}]}),
     );
-    let live = applied(None, &first, "m1", false).unwrap();
+    let live = after_apply(None, &first, "m1", false).unwrap();
     let mut edited = live.clone();
     edited["spec"]["containers"][0]["args"] = json!(["x"]);
-    let live = written(Some(&live), &edited, &ctx("hand", T2));
+    let live = after_write(Some(&live), &edited, &ctx("hand", T2));
     let without_env = config(
         &json!({}),
         &json!({"containers": [{"name": "c", "image": "i"}]}),
     );
-    let got = applied(Some(&live), &without_env, "m1", false).unwrap();
+    let got = after_apply(Some(&live), &without_env, "m1", false).unwrap();
     assert_eq!(
         got["spec"]["containers"],
         json!([{"name": "c", "image": "i", "args": ["x"]}])
@@ -395,7 +398,11 @@ fn list_items_keep_fields_of_other_managers() {
 
 #[test]
 fn invalid_configurations_are_refused() {
-    let text = |config: Value| applied(None, &config, "m1", false).unwrap_err().to_string();
+    let text = |config: Value| {
+        after_apply(None, &config, "m1", false)
+            .unwrap_err()
+            .to_string()
+    };
     let of = |spec: Value| config(&json!({}), &spec);
     assert_eq!(
         text(of(json!({"nope": 1}))),
@@ -428,14 +435,14 @@ fn kubectl_takes_over_client_side_applied_fields() {
     let mut object = config(&json!({"a": "1"}), &spec(1));
     let last = object.to_string();
     object["metadata"]["annotations"] = json!({ LAST_APPLIED: last });
-    let live = stored(written(
+    let live = with_uid(after_write(
         None,
         &object,
         &ctx("kubectl-client-side-apply", T1),
     ));
     let mut next = config(&json!({"a": "1"}), &spec(2));
-    assert!(applied(Some(&live), &next, "other", false).is_err());
-    let got = applied(Some(&live), &next, "kubectl", false).unwrap();
+    assert!(after_apply(Some(&live), &next, "other", false).is_err());
+    let got = after_apply(Some(&live), &next, "kubectl", false).unwrap();
     assert_eq!(got["spec"]["replicas"], 2);
     next = config(&json!({"a": "1"}), &spec(2));
     assert_eq!(
@@ -447,11 +454,11 @@ fn kubectl_takes_over_client_side_applied_fields() {
 #[test]
 fn duplicates_in_a_live_list_are_owned_as_a_whole() {
     let twice = deployment(&json!([{"name": "c", "image": "a"}, {"name": "c", "image": "b"}]));
-    let live = stored(written(None, &twice, &ctx("one", T1)));
+    let live = with_uid(after_write(None, &twice, &ctx("one", T1)));
     let fields = json!({"f:spec": {"f:containers": {".": {}, "k:{\"name\":\"c\"}": {}}}});
     assert_eq!(owners(&live), [owner("one", T1, fields)]);
-    let once = stored(deployment(&json!([{"name": "c", "image": "a"}])));
-    let got = written(Some(&live), &once, &ctx("two", T2));
+    let once = with_uid(deployment(&json!([{"name": "c", "image": "a"}])));
+    let got = after_write(Some(&live), &once, &ctx("two", T2));
     let fields = json!({"f:spec": {"f:containers": {"k:{\"name\":\"c\"}": {".": {}, "f:image": {}, "f:name": {}}}}});
     assert_eq!(owners(&got)[1], owner("two", T2, fields));
 }

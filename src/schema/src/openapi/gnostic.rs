@@ -47,7 +47,7 @@ impl Message {
     }
 
     /// A repeated field of `{name = 1, value = 2}` entries.
-    fn named(&mut self, field: u32, name: &str, value: &Message) {
+    fn named_entry(&mut self, field: u32, name: &str, value: &Message) {
         let mut entry = Message::default();
         entry.bytes(1, name.as_bytes());
         entry.message(2, value);
@@ -62,12 +62,12 @@ impl Message {
             .flatten()
             .filter(|(k, _)| k.starts_with("x-"))
         {
-            self.named(field, name, &any(value));
+            self.named_entry(field, name, &any_message(value));
         }
     }
 }
 
-fn any(value: &Value) -> Message {
+fn any_message(value: &Value) -> Message {
     let mut m = Message::default();
     m.bytes(2, format!("{value}\n").as_bytes());
     m
@@ -98,15 +98,15 @@ impl Document {
     }
 
     pub(super) fn path(&mut self, path: &str, item: &Value) {
-        self.paths.named(2, path, &path_item(item));
+        self.paths.named_entry(2, path, &path_item(item));
     }
 
     pub(super) fn definition(&mut self, name: &str, value: &Value) {
-        self.definitions.named(1, name, &schema(value));
+        self.definitions.named_entry(1, name, &schema(value));
     }
 
     pub(super) fn parameter(&mut self, name: &str, value: &Value) {
-        self.parameters.named(1, name, &parameter(value));
+        self.parameters.named_entry(1, name, &parameter(value));
     }
 
     /// The encoded document, with one security scheme.
@@ -115,7 +115,7 @@ impl Document {
         self.out.message(9, &self.definitions);
         self.out.message(10, &self.parameters);
         let mut requirement = Message::default();
-        requirement.named(1, scheme, &Message::default());
+        requirement.named_entry(1, scheme, &Message::default());
         self.out.message(12, &requirement);
         let mut key = Message::default();
         for (field, name) in [(1, "type"), (2, "name"), (3, "in"), (4, "description")] {
@@ -124,7 +124,7 @@ impl Document {
         let mut item = Message::default();
         item.message(2, &key);
         let mut definitions = Message::default();
-        definitions.named(1, scheme, &item);
+        definitions.named_entry(1, scheme, &item);
         self.out.message(13, &definitions);
         self.out.0
     }
@@ -173,7 +173,7 @@ fn operation(json: &Value) -> Message {
         }
         let mut value = Message::default();
         value.message(1, &response);
-        responses.named(1, code, &value);
+        responses.named_entry(1, code, &value);
     }
     m.message(9, &responses);
     m.texts(10, &json["schemes"]);
@@ -230,11 +230,11 @@ fn schema(json: &Value) -> Message {
     m.text(2, &json["format"]);
     m.text(4, &json["description"]);
     if let Some(default) = json.get("default") {
-        m.message(5, &any(default));
+        m.message(5, &any_message(default));
     }
     m.texts(19, &json["required"]);
     for value in json["enum"].as_array().into_iter().flatten() {
-        m.message(20, &any(value));
+        m.message(20, &any_message(value));
     }
     if let Some(additional) = json.get("additionalProperties") {
         let mut item = Message::default();
@@ -254,7 +254,7 @@ fn schema(json: &Value) -> Message {
     if let Some(properties) = json["properties"].as_object() {
         let mut named_schemas = Message::default();
         for (name, p) in properties {
-            named_schemas.named(1, name, &schema(p));
+            named_schemas.named_entry(1, name, &schema(p));
         }
         m.message(25, &named_schemas);
     }

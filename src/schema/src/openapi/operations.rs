@@ -49,9 +49,9 @@ pub(super) struct Operation {
     pub(super) gvk: Option<GroupVersionKind>,
     pub(super) parameters: Vec<Parameter>,
     pub(super) body: Option<Body>,
-    pub(super) answer: Response,
+    pub(super) response: Response,
     /// The status codes of successful responses.
-    pub(super) codes: &'static [u16],
+    pub(super) success_codes: &'static [u16],
     /// Whether the operation belongs to a custom resource.
     pub(super) is_custom: bool,
 }
@@ -61,7 +61,7 @@ impl Operation {
     pub(super) fn response_types(&self) -> Vec<&'static str> {
         let mut types = vec!["application/json", "application/yaml"];
         types.extend((!self.is_custom).then_some("application/vnd.kubernetes.protobuf"));
-        if matches!(self.answer, Response::List(_)) {
+        if matches!(self.response, Response::List(_)) {
             types.push("application/json;stream=watch");
             types.extend(
                 (!self.is_custom).then_some("application/vnd.kubernetes.protobuf;stream=watch"),
@@ -104,7 +104,7 @@ pub(super) fn group_version_paths(api: &ServedApi<'_>, group: &str, version: &st
         .iter()
         .filter(|r| r.group == group && r.version == version)
     {
-        resource::operations(api, r, &mut paths);
+        resource::add_operations(api, r, &mut paths);
     }
     if !paths.is_empty() && is_built_in_group(group) {
         let base = if group.is_empty() {
@@ -116,7 +116,7 @@ pub(super) fn group_version_paths(api: &ServedApi<'_>, group: &str, version: &st
         let list = format!("{META}.APIResourceList");
         paths.insert(
             base,
-            discovery(
+            discovery_path_item(
                 id,
                 tag(group, version),
                 "get available resources",
@@ -129,10 +129,10 @@ pub(super) fn group_version_paths(api: &ServedApi<'_>, group: &str, version: &st
 
 /// The operations in the named document that do not belong to a resource, such as discovery.
 pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
-    let single_path = |id: &str, tag: &str, description: &str, answer| {
+    let single_path = |id: &str, tag: &str, description: &str, response| {
         Paths::from([(
             format!("/{name}/"),
-            discovery(id.into(), tag.into(), description, answer),
+            discovery_path_item(id.into(), tag.into(), description, response),
         )])
     };
     match name {
@@ -140,13 +140,13 @@ pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
             "getCoreAPIVersions",
             "core",
             "get available API versions",
-            object("APIVersions"),
+            meta_response("APIVersions"),
         ),
         "apis" => single_path(
             "getAPIVersions",
             "apis",
             "get available API versions",
-            object("APIGroupList"),
+            meta_response("APIGroupList"),
         ),
         "version" => {
             let info = Response::Object("io.k8s.apimachinery.pkg.version.Info".into());
@@ -174,18 +174,23 @@ pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
                 let id = format!("get{}APIGroup", camel_case(group, ""));
                 let tag = tag(group, "");
                 let tag = tag.trim_end_matches('_');
-                single_path(&id, tag, "get information of a group", object("APIGroup"))
+                single_path(
+                    &id,
+                    tag,
+                    "get information of a group",
+                    meta_response("APIGroup"),
+                )
             }
             _ => Paths::new(),
         },
     }
 }
 
-fn object(kind: &str) -> Response {
+fn meta_response(kind: &str) -> Response {
     Response::Object(format!("{META}.{kind}"))
 }
 
-fn discovery(id: String, tag: String, description: &str, answer: Response) -> PathItem {
+fn discovery_path_item(id: String, tag: String, description: &str, answer: Response) -> PathItem {
     let operation = Operation {
         method: "get",
         id,
@@ -195,8 +200,8 @@ fn discovery(id: String, tag: String, description: &str, answer: Response) -> Pa
         gvk: None,
         parameters: Vec::new(),
         body: None,
-        answer,
-        codes: OK,
+        response: answer,
+        success_codes: OK,
         is_custom: false,
     };
     PathItem {
@@ -215,7 +220,7 @@ fn camel_case(group: &str, version: &str) -> String {
     group
         .split(['.', '-'])
         .chain([version])
-        .map(title)
+        .map(capitalize)
         .collect()
 }
 
@@ -228,12 +233,12 @@ fn tag(group: &str, version: &str) -> String {
     let words: Vec<String> = group
         .split(['.', '-'])
         .enumerate()
-        .map(|(i, w)| if i == 0 { w.into() } else { title(w) })
+        .map(|(i, w)| if i == 0 { w.into() } else { capitalize(w) })
         .collect();
     format!("{}_{version}", words.concat())
 }
 
-fn title(text: &str) -> String {
+fn capitalize(text: &str) -> String {
     let mut c = text.chars();
     c.next()
         .map_or_else(String::new, |first| first.to_uppercase().chain(c).collect())

@@ -36,7 +36,7 @@ pub(super) fn split_custom_definitions<'a>(
 ) -> (BTreeSet<String>, Vec<(&'a str, &'a Value)>) {
     let (mut built_in, mut custom) = (BTreeSet::new(), Vec::new());
     for name in roots {
-        let Some((name, schema)) = api.custom.get_key_value(&name) else {
+        let Some((name, schema)) = api.custom_definitions.get_key_value(&name) else {
             built_in.insert(name);
             continue;
         };
@@ -48,18 +48,18 @@ pub(super) fn split_custom_definitions<'a>(
 }
 
 /// The extension that allows fields which the schema does not declare.
-const PRESERVES: &str = "x-kubernetes-preserve-unknown-fields";
+const PRESERVE_UNKNOWN_FIELDS: &str = "x-kubernetes-preserve-unknown-fields";
 
 /// Converts the definition of a custom resource to OpenAPI v2.
 pub(super) fn definition_to_version_2(definition: &Value) -> Value {
-    if !is_true(definition, PRESERVES) {
+    if !is_true(definition, PRESERVE_UNKNOWN_FIELDS) {
         return to_version_2(definition);
     }
     // If any property were listed, kubectl would refuse all other fields.
     let fields = definition.as_object().into_iter().flatten();
     let kept = fields.filter(|(name, _)| {
         let name = name.as_str();
-        name == "type" || name.starts_with("x-kubernetes-") && name != PRESERVES
+        name == "type" || name.starts_with("x-kubernetes-") && name != PRESERVE_UNKNOWN_FIELDS
     });
     Value::Object(kept.map(|(k, v)| (k.clone(), v.clone())).collect())
 }
@@ -87,7 +87,7 @@ fn to_version_2(schema: &Value) -> Value {
             let mut dropped = vec![
                 "allOf", "anyOf", "oneOf", "not", "nullable", "default", "$ref",
             ];
-            let preserves = is_true(schema, PRESERVES);
+            let preserves = is_true(schema, PRESERVE_UNKNOWN_FIELDS);
             if preserves {
                 dropped.extend(["properties", "items"]);
             }
@@ -126,7 +126,9 @@ fn to_version_2(schema: &Value) -> Value {
 }
 
 /// The given definitions and all definitions that they refer to, by name.
-pub(super) fn closure(roots: BTreeSet<String>) -> BTreeMap<&'static str, &'static Definition> {
+pub(super) fn reachable_definitions(
+    roots: BTreeSet<String>,
+) -> BTreeMap<&'static str, &'static Definition> {
     let mut definitions = BTreeMap::new();
     for name in roots {
         let definition = Schemas::builtin().definition(&name);
@@ -147,33 +149,33 @@ fn visit(
         return;
     }
     let schema = definition.schema();
-    if schema.ty == Type::PropsOr {
+    if schema.ty == Type::JsonSchemaUnion {
         // OpenAPI documents these types as arbitrary values.
         return;
     }
     for property in &schema.properties {
-        follow(&property.schema, visited);
+        visit_references(&property.schema, visited);
     }
 }
 
-fn follow(schema: &SchemaRef, visited: &mut BTreeMap<&'static str, &'static Definition>) {
+fn visit_references(schema: &SchemaRef, visited: &mut BTreeMap<&'static str, &'static Definition>) {
     match schema {
         SchemaRef::Named(d) => visit(d, visited),
         SchemaRef::Inline(s) => {
             for inner in s
                 .items
                 .iter()
-                .chain(&s.additional)
+                .chain(&s.additional_properties)
                 .chain(s.properties.iter().map(|p| &p.schema))
             {
-                follow(inner, visited);
+                visit_references(inner, visited);
             }
         }
     }
 }
 
 /// The groups, versions and kinds of each definition that is a kind, by the name of the definition.
-pub(super) fn kinds(api: &ServedApi<'_>) -> BTreeMap<String, Vec<GroupVersionKind>> {
+pub(super) fn gvks_by_definition(api: &ServedApi<'_>) -> BTreeMap<String, Vec<GroupVersionKind>> {
     let mut by_definition: BTreeMap<String, Vec<GroupVersionKind>> = BTreeMap::new();
     let mut add = |group: &str, version: &str, kind: &str| {
         let entry = by_definition
@@ -227,11 +229,11 @@ pub(super) fn definition(
     gvks: &[GroupVersionKind],
     version: Version,
 ) -> Value {
-    let mut out = inline(schema, &[], version);
+    let mut out = inline_schema(schema, &[], version);
     if !schema.description.is_empty() {
         out.insert("description".into(), text(&schema.description));
     }
-    if name.ends_with(".JSON") || schema.ty == Type::PropsOr {
+    if name.ends_with(".JSON") || schema.ty == Type::JsonSchemaUnion {
         out.remove("type");
     }
     if !gvks.is_empty() {
@@ -260,15 +262,15 @@ fn text(t: &Text) -> Value {
 fn schema_ref(n: &SchemaRef, values: &[Text], version: Version) -> Value {
     match n {
         SchemaRef::Named(d) => version.reference(d.name),
-        SchemaRef::Inline(s) => Value::Object(inline(s, values, version)),
+        SchemaRef::Inline(s) => Value::Object(inline_schema(s, values, version)),
     }
 }
 
 /// A schema without its description; `values` are the enum values of its scalars.
-fn inline(schema: &Schema, values: &[Text], version: Version) -> Map<String, Value> {
+fn inline_schema(schema: &Schema, values: &[Text], version: Version) -> Map<String, Value> {
     let mut out = Map::new();
     let mut put = |k: &str, v: Value| out.insert(k.to_owned(), v);
-    let (ty, format) = names(schema.ty, version);
+    let (ty, format) = type_and_format(schema.ty, version);
     if !ty.is_empty() {
         put("type", ty.into());
     }
@@ -288,7 +290,7 @@ fn inline(schema: &Schema, values: &[Text], version: Version) -> Map<String, Val
         let mut required: Vec<(u16, &Text)> = schema
             .properties
             .iter()
-            .filter_map(|p| Some((p.required?, &p.name)))
+            .filter_map(|p| Some((p.required_index?, &p.name)))
             .collect();
         required.sort_unstable();
         if !required.is_empty() {
@@ -306,7 +308,7 @@ fn inline(schema: &Schema, values: &[Text], version: Version) -> Map<String, Val
             put("properties", Value::Object(properties));
         }
     }
-    if let (Type::Map, Some(field_schema)) = (schema.ty, &schema.additional) {
+    if let (Type::Map, Some(field_schema)) = (schema.ty, &schema.additional_properties) {
         put(
             "additionalProperties",
             schema_ref(field_schema, values, version),
@@ -334,9 +336,9 @@ fn inline(schema: &Schema, values: &[Text], version: Version) -> Map<String, Val
     out
 }
 
-fn names(ty: Type, version: Version) -> (&'static str, &'static str) {
+fn type_and_format(ty: Type, version: Version) -> (&'static str, &'static str) {
     match ty {
-        Type::Any | Type::Json | Type::PropsOr => ("", ""),
+        Type::Any | Type::Json | Type::JsonSchemaUnion => ("", ""),
         Type::Struct | Type::Map | Type::RawObject => ("object", ""),
         Type::Array => ("array", ""),
         Type::String => ("string", ""),
@@ -368,7 +370,7 @@ fn property(prop: &Property, version: Version) -> Value {
         SchemaRef::Named(d) if version == Version::V3 => {
             Map::from_iter([("allOf".to_owned(), json!([version.reference(d.name)]))])
         }
-        n => match schema_ref(n, &prop.values, version) {
+        n => match schema_ref(n, &prop.enum_values, version) {
             Value::Object(map) => map,
             other => unreachable!("a schema is an object: {other}"),
         },

@@ -16,11 +16,11 @@ fn document(name: &str) -> Value {
     let resources = resources();
     let api = ServedApi {
         resources: &resources,
-        custom: &BTreeMap::new(),
+        custom_definitions: &BTreeMap::new(),
         returns_deleted_object: |_| false,
         version: "v1.36.2",
     };
-    serde_json::from_slice(&api.v3(name).unwrap()).unwrap()
+    serde_json::from_slice(&api.v3_json(name).unwrap()).unwrap()
 }
 
 #[test]
@@ -28,14 +28,14 @@ fn every_name_has_a_document_with_valid_references() {
     let resources = resources();
     let api = ServedApi {
         resources: &resources,
-        custom: &BTreeMap::new(),
+        custom_definitions: &BTreeMap::new(),
         returns_deleted_object: |_| false,
         version: "v1.36.2",
     };
     for name in api.v3_names() {
-        let v: Value = serde_json::from_slice(&api.v3(&name).unwrap()).unwrap();
+        let v: Value = serde_json::from_slice(&api.v3_json(&name).unwrap()).unwrap();
         let mut references = BTreeSet::new();
-        collect(&v, &mut references);
+        collect_references(&v, &mut references);
         for r in references {
             let at = r.strip_prefix("#/components/schemas/").unwrap();
             assert!(
@@ -44,20 +44,20 @@ fn every_name_has_a_document_with_valid_references() {
             );
         }
     }
-    assert!(api.v3("apis/none.example.net/v1").is_none());
-    assert!(api.v3("nothing").is_none());
+    assert!(api.v3_json("apis/none.example.net/v1").is_none());
+    assert!(api.v3_json("nothing").is_none());
 }
 
-fn collect(value: &Value, all: &mut BTreeSet<String>) {
+fn collect_references(value: &Value, all: &mut BTreeSet<String>) {
     match value {
         Value::Object(map) => {
             // A property may have the name `$ref`, too.
             if let Some(Value::String(r)) = map.get("$ref") {
                 all.insert(r.clone());
             }
-            map.values().for_each(|x| collect(x, all));
+            map.values().for_each(|x| collect_references(x, all));
         }
-        Value::Array(items) => items.iter().for_each(|x| collect(x, all)),
+        Value::Array(items) => items.iter().for_each(|x| collect_references(x, all)),
         _ => {}
     }
 }
@@ -67,13 +67,13 @@ fn references_of_version_2_are_valid() {
     let resources = resources();
     let api = ServedApi {
         resources: &resources,
-        custom: &BTreeMap::new(),
+        custom_definitions: &BTreeMap::new(),
         returns_deleted_object: |_| false,
         version: "v1.36.2",
     };
-    let v: Value = serde_json::from_slice(&api.v2(&[])).unwrap();
+    let v: Value = serde_json::from_slice(&api.v2_json(&[])).unwrap();
     let mut references = BTreeSet::new();
-    collect(&v, &mut references);
+    collect_references(&v, &mut references);
     for r in references {
         let at = r.strip_prefix('#').unwrap();
         assert!(v.pointer(at).is_some(), "dangling reference {r}");
@@ -87,7 +87,7 @@ fn references_of_version_2_are_valid() {
 }
 
 #[test]
-fn definitions_are_those_of_kubernetes() {
+fn definitions_match_upstream() {
     let v = document("api/v1");
     let mut port = v["components"]["schemas"]["io.k8s.api.core.v1.ContainerPort"].clone();
     for p in port["properties"].as_object_mut().unwrap().values_mut() {
@@ -148,7 +148,7 @@ fn patch_operations_have_their_parameters() {
 }
 
 /// The fields of a protobuf message that are length-delimited, as kubectl's decoder would find them.
-fn fields(mut bytes: &[u8]) -> Vec<(u32, &[u8])> {
+fn length_delimited_fields(mut bytes: &[u8]) -> Vec<(u32, &[u8])> {
     let mut all = Vec::new();
     while !bytes.is_empty() {
         let (field, wire) = prost::encoding::decode_key(&mut bytes).unwrap();
@@ -167,18 +167,18 @@ fn the_protobuf_form_has_the_same_content() {
     let resources = resources();
     let api = ServedApi {
         resources: &resources,
-        custom: &BTreeMap::new(),
+        custom_definitions: &BTreeMap::new(),
         returns_deleted_object: |_| false,
         version: "v1.36.2",
     };
     let bytes = api.v2_protobuf(&[]);
-    let top = fields(&bytes);
+    let top = length_delimited_fields(&bytes);
     assert_eq!(
         top.iter().map(|f| f.0).collect::<Vec<_>>(),
         [1, 2, 8, 9, 10, 12, 13]
     );
-    let v: Value = serde_json::from_slice(&api.v2(&[])).unwrap();
-    let definitions = fields(top[3].1);
+    let v: Value = serde_json::from_slice(&api.v2_json(&[])).unwrap();
+    let definitions = length_delimited_fields(top[3].1);
     assert_eq!(
         definitions.len(),
         v["definitions"].as_object().unwrap().len()
@@ -186,16 +186,16 @@ fn the_protobuf_form_has_the_same_content() {
     let named = |name: &str| {
         let entry = definitions
             .iter()
-            .map(|d| fields(d.1))
+            .map(|d| length_delimited_fields(d.1))
             .find(|e| e[0].1 == name.as_bytes())
             .unwrap();
-        fields(entry[1].1)
+        length_delimited_fields(entry[1].1)
     };
     let pod = named("io.k8s.api.core.v1.Pod");
-    let kind = fields(pod.iter().find(|f| f.0 == 31).unwrap().1);
+    let kind = length_delimited_fields(pod.iter().find(|f| f.0 == 31).unwrap().1);
     assert_eq!(kind[0].1, b"x-kubernetes-group-version-kind");
     assert_eq!(
-        fields(kind[1].1)[0].1,
+        length_delimited_fields(kind[1].1)[0].1,
         b"[{\"group\":\"\",\"kind\":\"Pod\",\"version\":\"v1\"}]\n"
     );
 }
@@ -213,7 +213,7 @@ fn custom_resources_have_no_strategic_merge_patches_protobuf_or_watch_paths() {
     let custom = names.map(|name| (name.to_owned(), schema.clone()));
     let api = ServedApi {
         resources: &[widgets, catalogue::known::configmaps()],
-        custom: &custom.into(),
+        custom_definitions: &custom.into(),
         returns_deleted_object: |_| false,
         version: "v1.36.2",
     };
@@ -221,7 +221,7 @@ fn custom_resources_have_no_strategic_merge_patches_protobuf_or_watch_paths() {
         ("apis/example.com/v1", "widgets", 3),
         ("api/v1", "configmaps", 4),
     ] {
-        let v: Value = serde_json::from_slice(&api.v3(name).unwrap()).unwrap();
+        let v: Value = serde_json::from_slice(&api.v3_json(name).unwrap()).unwrap();
         let path = format!("/{name}/namespaces/{{namespace}}/{path}/{{name}}");
         let content = &v["paths"][&path]["patch"]["requestBody"]["content"];
         assert_eq!(
@@ -263,7 +263,7 @@ fn kubectl_accepts_unknown_fields_where_a_custom_resource_does() {
 }
 
 #[test]
-fn the_api_of_another_server_is_merged() {
+fn an_aggregated_api_is_merged() {
     let path = "/apis/wardle.example.com/v1/flunders";
     let reference = |name: &str| json!({"$ref": format!("#/definitions/{name}")});
     let metadata = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
@@ -279,12 +279,12 @@ fn the_api_of_another_server_is_merged() {
     let resources = resources();
     let api = ServedApi {
         resources: &resources,
-        custom: &BTreeMap::new(),
+        custom_definitions: &BTreeMap::new(),
         returns_deleted_object: |_| false,
         version: "v1",
     };
     let merged: Value =
-        serde_json::from_slice(&api.v2(std::slice::from_ref(&other))).expect("JSON");
+        serde_json::from_slice(&api.v2_json(std::slice::from_ref(&other))).expect("JSON");
     assert!(merged["paths"][path]["get"].is_object());
     assert_eq!(merged["parameters"]["limit-1"]["name"], "limit");
     assert!(merged["definitions"]["Flunder"].is_object());

@@ -8,8 +8,10 @@ use serde_json::{Map, Value, json};
 use super::operations::{self, Body, Operation, PathItem, Paths, Response};
 use super::parameters::Parameter;
 use super::schemas::{self, Version};
-use super::v3::{extensions, roots, status_description};
-use super::{AggregatedApiDocument, JsonObjectWriter, ServedApi, bearer_token, gnostic, info};
+use super::v3::{add_extensions, referenced_definitions, status_description};
+use super::{
+    AggregatedApiDocument, JsonObjectWriter, ServedApi, bearer_token_scheme, gnostic, info,
+};
 
 const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
@@ -25,17 +27,17 @@ fn paths(api: &ServedApi<'_>) -> Paths {
 }
 
 /// The shared parameters of operations, by the name of their definition.
-fn shared(paths: &Paths) -> BTreeMap<String, Parameter> {
+fn shared_parameters(paths: &Paths) -> BTreeMap<String, Parameter> {
     let all = paths.values().flat_map(|i| {
         i.parameters
             .iter()
             .chain(i.operations.iter().flat_map(|o| &o.parameters))
     });
-    all.map(|p| (key(p), *p)).collect()
+    all.map(|p| (parameter_key(p), *p)).collect()
 }
 
 /// The key of a shared parameter. The name `path` is used for both a path and a query parameter.
-fn key(parameter: &Parameter) -> String {
+fn parameter_key(parameter: &Parameter) -> String {
     if parameter.in_path {
         format!("{}-in-path", parameter.name)
     } else {
@@ -44,33 +46,33 @@ fn key(parameter: &Parameter) -> String {
 }
 
 /// The document as JSON.
-pub(super) fn json(api: &ServedApi<'_>, others: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
+pub(super) fn json(api: &ServedApi<'_>, aggregated: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
     let paths = paths(api);
     let mut out = JsonObjectWriter::new();
     out.object("definitions", |writer| {
-        let mut known = BTreeSet::new();
+        let mut existing_names = BTreeSet::new();
         definitions(api, &paths, |name, v| {
             writer.add(name, &v);
-            known.insert(name.to_owned());
+            existing_names.insert(name.to_owned());
         });
-        foreign(
-            others,
+        add_aggregated(
+            aggregated,
             |o| &o.definitions,
-            known,
+            existing_names,
             |name, v| writer.add(name, v),
         );
     });
     out.add("info", &info(api));
     out.object("parameters", |writer| {
-        let shared = shared(&paths);
+        let shared = shared_parameters(&paths);
         for (key, p) in &shared {
             writer.add(key, &parameter(p));
         }
-        let known = shared.into_keys().collect();
-        foreign(
-            others,
+        let existing_names = shared.into_keys().collect();
+        add_aggregated(
+            aggregated,
             |o| &o.parameters,
-            known,
+            existing_names,
             |name, v| writer.add(name, v),
         );
     });
@@ -78,78 +80,83 @@ pub(super) fn json(api: &ServedApi<'_>, others: &[Arc<AggregatedApiDocument>]) -
         for (path, item) in &paths {
             writer.add(path, &path_item(item));
         }
-        let known = paths.keys().cloned().collect();
-        foreign(others, |o| &o.paths, known, |path, v| writer.add(path, v));
+        let existing_names = paths.keys().cloned().collect();
+        add_aggregated(
+            aggregated,
+            |o| &o.paths,
+            existing_names,
+            |path, v| writer.add(path, v),
+        );
     });
     out.add("security", &json!([{"BearerToken": []}]));
     out.add(
         "securityDefinitions",
-        &json!({"BearerToken": bearer_token()}),
+        &json!({"BearerToken": bearer_token_scheme()}),
     );
     out.add("swagger", &"2.0".into());
     out.finish()
 }
 
 /// The document as protobuf.
-pub(super) fn protobuf(api: &ServedApi<'_>, others: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
+pub(super) fn protobuf(api: &ServedApi<'_>, aggregated: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
     let paths = paths(api);
     let mut document = gnostic::Document::new("2.0", &info(api));
     for (path, item) in &paths {
         document.path(path, &path_item(item));
     }
-    let known = paths.keys().cloned().collect();
-    foreign(
-        others,
+    let existing_names = paths.keys().cloned().collect();
+    add_aggregated(
+        aggregated,
         |o| &o.paths,
-        known,
+        existing_names,
         |path, v| document.path(path, v),
     );
-    let mut known = BTreeSet::new();
+    let mut existing_names = BTreeSet::new();
     definitions(api, &paths, |name, v| {
         document.definition(name, &v);
-        known.insert(name.to_owned());
+        existing_names.insert(name.to_owned());
     });
-    foreign(
-        others,
+    add_aggregated(
+        aggregated,
         |o| &o.definitions,
-        known,
+        existing_names,
         |name, v| document.definition(name, v),
     );
-    let shared = shared(&paths);
+    let shared = shared_parameters(&paths);
     for (key, p) in &shared {
         document.parameter(key, &parameter(p));
     }
-    let known = shared.into_keys().collect();
-    foreign(
-        others,
+    let existing_names = shared.into_keys().collect();
+    add_aggregated(
+        aggregated,
         |o| &o.parameters,
-        known,
+        existing_names,
         |name, v| document.parameter(name, v),
     );
-    document.finish("BearerToken", &bearer_token())
+    document.finish("BearerToken", &bearer_token_scheme())
 }
 
 /// Adds the parts of aggregated APIs' documents, skipping names that already exist.
-fn foreign(
-    others: &[Arc<AggregatedApiDocument>],
+fn add_aggregated(
+    aggregated: &[Arc<AggregatedApiDocument>],
     part: fn(&AggregatedApiDocument) -> &Map<String, Value>,
-    mut known: BTreeSet<String>,
+    mut existing_names: BTreeSet<String>,
     mut add: impl FnMut(&str, &Value),
 ) {
-    for (name, value) in others.iter().flat_map(|other| part(other)) {
-        if known.insert(name.clone()) {
+    for (name, value) in aggregated.iter().flat_map(|other| part(other)) {
+        if existing_names.insert(name.clone()) {
             add(name, value);
         }
     }
 }
 
 fn definitions(api: &ServedApi<'_>, paths: &Paths, mut add: impl FnMut(&str, Value)) {
-    let kinds = schemas::kinds(api);
-    let (roots, custom) = schemas::split_custom_definitions(api, roots(paths));
+    let kinds = schemas::gvks_by_definition(api);
+    let (roots, custom) = schemas::split_custom_definitions(api, referenced_definitions(paths));
     for (name, schema) in custom {
         add(name, schemas::definition_to_version_2(schema));
     }
-    for (name, d) in schemas::closure(roots) {
+    for (name, d) in schemas::reachable_definitions(roots) {
         let gvks = kinds.get(name).map_or(&[][..], Vec::as_slice);
         add(
             name,
@@ -168,7 +175,7 @@ fn parameter(param: &Parameter) -> Value {
 }
 
 fn reference(parameter: &Parameter) -> Value {
-    json!({"$ref": format!("#/parameters/{}", key(parameter))})
+    json!({"$ref": format!("#/parameters/{}", parameter_key(parameter))})
 }
 
 fn path_item(item: &PathItem) -> Value {
@@ -186,7 +193,7 @@ fn path_item(item: &PathItem) -> Value {
 }
 
 fn operation(op: &Operation) -> Value {
-    let (schema, produces): (Value, Vec<&str>) = match &op.answer {
+    let (schema, produces): (Value, Vec<&str>) = match &op.response {
         Response::Object(name) | Response::List(name) => {
             (Version::V2.reference(name), op.response_types())
         }
@@ -195,7 +202,7 @@ fn operation(op: &Operation) -> Value {
         Response::UntypedJson => (json!({"type": "string"}), vec!["application/json"]),
     };
     let mut responses: Map<String, Value> = op
-        .codes
+        .success_codes
         .iter()
         .map(|code| {
             (
@@ -235,6 +242,6 @@ fn operation(op: &Operation) -> Value {
     if !parameters.is_empty() {
         json_value["parameters"] = parameters.into();
     }
-    extensions(op, &mut json_value);
+    add_extensions(op, &mut json_value);
     json_value
 }

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::operations::{Body, Operation, PathItem, Paths, Response};
 use super::parameters::Parameter;
 use super::schemas::{self, Version};
-use super::{JsonObjectWriter, ServedApi, bearer_token, info};
+use super::{JsonObjectWriter, ServedApi, bearer_token_scheme, info};
 
 const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
@@ -16,12 +16,13 @@ pub(super) fn document(api: &ServedApi<'_>, paths: &Paths) -> Vec<u8> {
     let mut out = JsonObjectWriter::new();
     out.object("components", |components| {
         components.object("schemas", |writer| {
-            let kinds = schemas::kinds(api);
-            let (roots, custom) = schemas::split_custom_definitions(api, roots(paths));
+            let kinds = schemas::gvks_by_definition(api);
+            let (roots, custom) =
+                schemas::split_custom_definitions(api, referenced_definitions(paths));
             for (name, schema) in custom {
                 writer.add(name, schema);
             }
-            for (name, d) in schemas::closure(roots) {
+            for (name, d) in schemas::reachable_definitions(roots) {
                 let gvks = kinds.get(name).map_or(&[][..], Vec::as_slice);
                 writer.add(
                     name,
@@ -29,7 +30,10 @@ pub(super) fn document(api: &ServedApi<'_>, paths: &Paths) -> Vec<u8> {
                 );
             }
         });
-        components.add("securitySchemes", &json!({"BearerToken": bearer_token()}));
+        components.add(
+            "securitySchemes",
+            &json!({"BearerToken": bearer_token_scheme()}),
+        );
     });
     out.add("info", &info(api));
     out.add("openapi", &"3.0.0".into());
@@ -42,10 +46,10 @@ pub(super) fn document(api: &ServedApi<'_>, paths: &Paths) -> Vec<u8> {
 }
 
 /// The definitions that operations refer to.
-pub(super) fn roots(paths: &Paths) -> BTreeSet<String> {
+pub(super) fn referenced_definitions(paths: &Paths) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for o in paths.values().flat_map(|i| &i.operations) {
-        match &o.answer {
+        match &o.response {
             Response::Object(name) | Response::List(name) => names.insert(name.clone()),
             Response::Text | Response::Stream | Response::UntypedJson => false,
         };
@@ -91,7 +95,7 @@ fn content(types: &[&str], schema: &Value) -> Value {
 }
 
 fn operation(op: &Operation) -> Value {
-    let answer = match &op.answer {
+    let answer = match &op.response {
         Response::Object(name) | Response::List(name) => {
             content(&op.response_types(), &Version::V3.reference(name))
         }
@@ -100,7 +104,7 @@ fn operation(op: &Operation) -> Value {
         Response::UntypedJson => content(&["application/json"], &json!({"type": "string"})),
     };
     let mut responses: Map<String, Value> = op
-        .codes
+        .success_codes
         .iter()
         .map(|code| {
             (
@@ -134,12 +138,12 @@ fn operation(op: &Operation) -> Value {
         }
         None => {}
     }
-    extensions(op, &mut json_value);
+    add_extensions(op, &mut json_value);
     json_value
 }
 
 /// The extensions of an operation, the same in both versions.
-pub(super) fn extensions(operation: &Operation, value: &mut Value) {
+pub(super) fn add_extensions(operation: &Operation, value: &mut Value) {
     if !operation.action.is_empty() {
         value["x-kubernetes-action"] = operation.action.into();
     }

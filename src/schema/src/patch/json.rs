@@ -91,19 +91,24 @@ struct PatchBudget {
 
 impl PatchBudget {
     /// Charges for a value that is added, copied or moved to this path.
-    fn place(&mut self, operation: &str, path: &str, value: &Value) -> Result<(), PatchError> {
-        let names = steps(path).unwrap_or_default();
+    fn charge_value(
+        &mut self,
+        operation: &str,
+        path: &str,
+        value: &Value,
+    ) -> Result<(), PatchError> {
+        let names = pointer_segments(path).unwrap_or_default();
         let mut lengths: Vec<usize> = names.iter().map(String::len).collect();
         let last = lengths.pop().unwrap_or_default();
         let entered = lengths.iter().try_for_each(|n| self.values.enter(*n));
-        let placed = entered.and_then(|()| self.values.copy(last, value));
+        let placed = entered.and_then(|()| self.values.charge_copy(last, value));
         placed.map_err(|e| limit_exceeded(operation, &e))?;
         lengths.iter().for_each(|n| self.values.leave(*n));
         Ok(())
     }
 
     /// Charges for the list items that an insertion or removal shifts.
-    fn shift(&mut self, operation: &str, items: usize) -> Result<(), PatchError> {
+    fn charge_shifts(&mut self, operation: &str, items: usize) -> Result<(), PatchError> {
         self.shifts += items;
         if self.shifts > JSON_PATCH_SHIFTS_MAX {
             return Err(limit_exceeded(operation, &"the lists are too long"));
@@ -140,22 +145,22 @@ fn apply_one(
     };
     match kind.as_str() {
         "add" => {
-            budget.place("add", &path, &value)?;
+            budget.charge_value("add", &path, &value)?;
             add(document, &path, value, "add", budget)
         }
         "remove" => remove(document, &path, budget).map(drop),
         "replace" => {
-            budget.place("replace", &path, &value)?;
+            budget.charge_value("replace", &path, &value)?;
             replace(document, &path, value, budget)
         }
         "move" => {
             let moved = remove(document, from()?, budget)?;
-            budget.place("move", &path, &moved)?;
+            budget.charge_value("move", &path, &moved)?;
             add(document, &path, moved, "move", budget)
         }
         "copy" => {
             let original = get(document, from()?, "copy")?.unwrap_or(&Value::Null);
-            budget.place("copy", &path, original)?;
+            budget.charge_value("copy", &path, original)?;
             let copy = original.clone();
             add(document, &path, copy, "copy", budget)
         }
@@ -171,7 +176,7 @@ fn string<'a>(op: &'a Map<String, Value>, name: &str) -> Option<&'a str> {
 }
 
 /// The segments of a JSON pointer. Text before the first slash is ignored; without a slash there are none.
-fn steps(path: &str) -> Option<Vec<String>> {
+fn pointer_segments(path: &str) -> Option<Vec<String>> {
     let (_, rest) = path.split_once('/')?;
     Some(
         rest.split('/')
@@ -180,7 +185,7 @@ fn steps(path: &str) -> Option<Vec<String>> {
     )
 }
 
-fn missing(operation: &str, path: &str) -> PatchError {
+fn missing_path(operation: &str, path: &str) -> PatchError {
     PatchError::DoesNotApply(format!(
         "{operation} operation does not apply: doc is missing path: \"{path}\": missing value"
     ))
@@ -192,7 +197,7 @@ fn parent<'a>(
     path: &str,
     operation: &str,
 ) -> Result<(&'a mut Value, String), PatchError> {
-    let mut steps = steps(path).ok_or_else(|| missing(operation, path))?;
+    let mut steps = pointer_segments(path).ok_or_else(|| missing_path(operation, path))?;
     let last = steps.pop().unwrap_or_default();
     let mut container = document;
     for step in &steps {
@@ -201,11 +206,11 @@ fn parent<'a>(
             Value::Array(items) => index(step, items.len(), 0).and_then(|i| items.get_mut(i)),
             _ => None,
         }
-        .ok_or_else(|| missing(operation, path))?;
+        .ok_or_else(|| missing_path(operation, path))?;
     }
     match container {
         Value::Object(_) | Value::Array(_) => Ok((container, last)),
-        _ => Err(missing(operation, path)),
+        _ => Err(missing_path(operation, path)),
     }
 }
 
@@ -254,13 +259,13 @@ fn add(
         Value::Array(items) => {
             let i = index(&step, items.len(), 1).filter(|i| *i <= items.len());
             let i = i.ok_or_else(|| bad_index(operation, path, &step))?;
-            budget.shift(operation, items.len() - i)?;
+            budget.charge_shifts(operation, items.len() - i)?;
             items.insert(i, value);
         }
         Value::Object(map) => {
             map.insert(step, value);
         }
-        _ => return Err(missing(operation, path)),
+        _ => return Err(missing_path(operation, path)),
     }
     Ok(())
 }
@@ -271,7 +276,7 @@ fn remove(document: &mut Value, path: &str, budget: &mut PatchBudget) -> Result<
         Value::Array(items) => {
             let i = index(&step, items.len(), 0).filter(|i| *i < items.len());
             let i = i.ok_or_else(|| bad_index("remove", path, &step))?;
-            budget.shift("remove", items.len() - i)?;
+            budget.charge_shifts("remove", items.len() - i)?;
             Ok(items.remove(i))
         }
         Value::Object(map) => map.remove(&step).ok_or_else(|| {
@@ -279,7 +284,7 @@ fn remove(document: &mut Value, path: &str, budget: &mut PatchBudget) -> Result<
                 "error in remove for path: '{path}': Unable to remove nonexistent key: {step}: missing value"
             ))
         }),
-        _ => Err(missing("remove", path)),
+        _ => Err(missing_path("remove", path)),
     }
 }
 
@@ -441,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold() {
+    fn limits_are_enforced() {
         let test = json!({"op": "test", "path": "/a", "value": 1});
         let many = Value::from(vec![test; JSON_PATCH_OPERATIONS_MAX + 1]);
         let error = patched(&json!({"a": 1}), &many).unwrap_err();

@@ -45,7 +45,7 @@ pub fn apply(schema: &Schema, target: &mut Value, patch: Value) -> Result<(), Pa
     let original = std::mem::take(
         target
             .as_object_mut()
-            .ok_or_else(|| strategic("Invalid JSON document"))?,
+            .ok_or_else(|| strategic_error("Invalid JSON document"))?,
     );
     let identity = ["apiVersion", "kind"].map(|name| (name, original.get(name).cloned()));
     let mut merged = merge_map(Some(SchemaCursor::root(schema)), original, patch)?;
@@ -58,7 +58,7 @@ pub fn apply(schema: &Schema, target: &mut Value, patch: Value) -> Result<(), Pa
     Ok(())
 }
 
-fn strategic(text: impl Into<String>) -> PatchError {
+fn strategic_error(text: impl Into<String>) -> PatchError {
     PatchError::Strategic(text.into())
 }
 
@@ -67,7 +67,7 @@ fn malformed(text: &str) -> PatchError {
 }
 
 fn bad_directive(directive: &Value, map: &Object) -> PatchError {
-    strategic(format!(
+    strategic_error(format!(
         "unknown patch type: {} in map: {}",
         go_value(directive),
         go_map(map)
@@ -75,14 +75,14 @@ fn bad_directive(directive: &Value, map: &Object) -> PatchError {
 }
 
 fn no_merge_key(map: &Object, key: &str) -> PatchError {
-    strategic(format!(
+    strategic_error(format!(
         "map: {} does not contain declared merge key: {key}",
         go_map(map)
     ))
 }
 
 fn bad_type(expected: &str, actual: &Value) -> PatchError {
-    strategic(format!(
+    strategic_error(format!(
         "expected a {expected}, but received a {}",
         type_name(actual)
     ))
@@ -109,7 +109,7 @@ fn merge_map(
         };
     }
     retain_keys(&mut original, &mut patch)?;
-    set_orders(cursor, &mut original, &mut patch)?;
+    apply_element_orders(cursor, &mut original, &mut patch)?;
 
     for (key, value) in patch {
         let list_to_delete_from = match key.strip_prefix(DELETE_FROM_LIST) {
@@ -133,7 +133,7 @@ fn merge_map(
         let cursor = cursor.and_then(|s| s.field(name));
         match (std::mem::take(current), value) {
             (Value::Object(_), new @ Value::Object(_))
-                if cursor.is_some_and(SchemaCursor::replaces) =>
+                if cursor.is_some_and(SchemaCursor::has_replace_strategy) =>
             {
                 *current = new;
             }
@@ -227,7 +227,7 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), PatchErr
 }
 
 /// `$setElementOrder/<list>`: merges the list, and orders the result.
-fn set_orders(
+fn apply_element_orders(
     cursor: Option<SchemaCursor<'_>>,
     original: &mut Object,
     patch: &mut Object,

@@ -5,9 +5,9 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Map, Number, Value};
 
-use super::table::{Cardinality, Field, Message, at, schema_props};
+use super::table::{Cardinality, Field, Message, message_at, schema_props};
 use super::wire::{self, Reader};
-use super::{Kind, ProtobufError, decode_within, is_protobuf};
+use super::{FieldType, ProtobufError, decode_with_budget, is_protobuf};
 use crate::budget::Budget;
 use crate::json::{self, SyntaxError};
 
@@ -20,33 +20,34 @@ pub(super) fn message(
     budget: &mut Budget,
 ) -> Result<(), ProtobufError> {
     let mut reader = Reader::new(bytes);
-    while let Some(raw) = reader.field()? {
-        budget.value()?;
+    while let Some(raw) = reader.next_field()? {
+        budget.charge_value()?;
         let Some(field) = message.field(raw.number) else {
             continue;
         };
         if fields.is_empty() {
-            budget.object()?;
+            budget.charge_object()?;
         }
         match (field.cardinality, field.kind) {
-            (Cardinality::Inline, Kind::Message(index)) => {
-                self::message(at(index), raw.bytes()?, fields, budget)?;
+            (Cardinality::Inline, FieldType::Message(index)) => {
+                self::message(message_at(index), raw.bytes()?, fields, budget)?;
             }
-            (Cardinality::List, Kind::Int) => {
+            (Cardinality::List, FieldType::Int) => {
                 let list = list_at(fields, field.name);
                 for int in raw.packed_ints()? {
-                    budget.value()?;
+                    budget.charge_value()?;
                     list.push(int.into());
                 }
             }
             (Cardinality::List, _) => {
-                let value = within(field.name, budget, |budget| {
+                let value = in_nested_budget(field.name, budget, |budget| {
                     single_value(field, raw, None, budget)
                 })?;
                 list_at(fields, field.name).push(value);
             }
             (Cardinality::Map, _) => {
-                let (key, value) = within(field.name, budget, |budget| entry(field, raw, budget))?;
+                let (key, value) =
+                    in_nested_budget(field.name, budget, |budget| map_entry(field, raw, budget))?;
                 if let Value::Object(map) = fields
                     .entry(field.name)
                     .or_insert_with(|| Value::Object(Map::new()))
@@ -68,7 +69,7 @@ pub(super) fn message(
 }
 
 /// Runs a decoder one level deeper in the budget, under a list or object with this name.
-fn within<T>(
+fn in_nested_budget<T>(
     name: &str,
     budget: &mut Budget,
     read: impl FnOnce(&mut Budget) -> Result<T, ProtobufError>,
@@ -92,25 +93,25 @@ fn list_at<'a>(fields: &'a mut Map<String, Value>, name: &str) -> &'a mut Vec<Va
     }
 }
 
-fn entry(
+fn map_entry(
     field: &Field,
     raw: wire::Field<'_>,
     budget: &mut Budget,
 ) -> Result<(String, Value), ProtobufError> {
-    let key = last(raw, 1)?.map_or_else(|| Ok(String::new()), wire::Field::string)?;
-    let value = match last(raw, 2)? {
-        Some(value) => Some(within(&key, budget, |b| {
+    let key = last_field(raw, 1)?.map_or_else(|| Ok(String::new()), wire::Field::string)?;
+    let value = match last_field(raw, 2)? {
+        Some(value) => Some(in_nested_budget(&key, budget, |b| {
             single_value(field, value, None, b)
         })?),
         None => None,
     };
     // A missing value is the zero value of its type.
     let empty = || match field.kind {
-        Kind::Message(_) => Value::Object(Map::new()),
-        Kind::Strings => Value::Array(Vec::new()),
-        Kind::Int => 0.into(),
-        Kind::Quantity => "0".into(),
-        Kind::String | Kind::Bytes => "".into(),
+        FieldType::Message(_) => Value::Object(Map::new()),
+        FieldType::Strings => Value::Array(Vec::new()),
+        FieldType::Int => 0.into(),
+        FieldType::Quantity => "0".into(),
+        FieldType::String | FieldType::Bytes => "".into(),
         _ => Value::Null,
     };
     Ok((key, value.unwrap_or_else(empty)))
@@ -124,56 +125,59 @@ fn single_value(
     budget: &mut Budget,
 ) -> Result<Value, ProtobufError> {
     Ok(match field.kind {
-        Kind::String => raw.string()?.into(),
-        Kind::Int => raw.int()?.into(),
-        Kind::Bool => (raw.int()? != 0).into(),
-        Kind::Double => Number::from_f64(raw.double()?).map_or(Value::Null, Value::Number),
-        Kind::Bytes => STANDARD.encode(raw.bytes()?).into(),
-        Kind::Quantity => {
-            let text = last(raw, 1)?.map_or_else(|| Ok(String::new()), wire::Field::string)?;
+        FieldType::String => raw.string()?.into(),
+        FieldType::Int => raw.int()?.into(),
+        FieldType::Bool => (raw.int()? != 0).into(),
+        FieldType::Double => Number::from_f64(raw.double()?).map_or(Value::Null, Value::Number),
+        FieldType::Bytes => STANDARD.encode(raw.bytes()?).into(),
+        FieldType::Quantity => {
+            let text =
+                last_field(raw, 1)?.map_or_else(|| Ok(String::new()), wire::Field::string)?;
             if text.is_empty() {
                 "0".into()
             } else {
                 text.into()
             }
         }
-        Kind::Time | Kind::MicroTime => time(field.kind, raw)?,
+        FieldType::Time | FieldType::MicroTime => time(field.kind, raw)?,
         // Field 1 is the type (0 for an integer), 2 the integer, 3 the string.
-        Kind::IntOrString => match last(raw, 1)?.map_or(Ok(0), wire::Field::int)? {
-            0 => last(raw, 2)?.map_or(Ok(0), wire::Field::int)?.into(),
-            _ => last(raw, 3)?
+        FieldType::IntOrString => match last_field(raw, 1)?.map_or(Ok(0), wire::Field::int)? {
+            0 => last_field(raw, 2)?.map_or(Ok(0), wire::Field::int)?.into(),
+            _ => last_field(raw, 3)?
                 .map_or_else(|| Ok(String::new()), wire::Field::string)?
                 .into(),
         },
-        Kind::RawExtension | Kind::Json => {
-            match last(raw, 1)?.map_or(Ok(&[][..]), wire::Field::bytes)? {
+        FieldType::RawExtension | FieldType::Json => {
+            match last_field(raw, 1)?.map_or(Ok(&[][..]), wire::Field::bytes)? {
                 [] => Value::Null,
-                body if is_protobuf(body) => decode_within(body, budget)?.object,
+                body if is_protobuf(body) => decode_with_budget(body, budget)?.object,
                 body => json::parse_with_budget(body, budget)?.value,
             }
         }
-        Kind::PropsOrArray => match last(raw, 1)? {
-            Some(schema) => props(schema, budget)?,
-            None => within(field.name, budget, |budget| {
-                Ok(Value::Array(each(raw, 2, |f| props(f, budget))?))
+        FieldType::PropsOrArray => match last_field(raw, 1)? {
+            Some(schema) => json_schema_props(schema, budget)?,
+            None => in_nested_budget(field.name, budget, |budget| {
+                Ok(Value::Array(repeated_field(raw, 2, |f| {
+                    json_schema_props(f, budget)
+                })?))
             })?,
         },
-        Kind::PropsOrBool => match last(raw, 2)? {
-            Some(schema) => props(schema, budget)?,
-            None => (last(raw, 1)?.map_or(Ok(0), wire::Field::int)? != 0).into(),
+        FieldType::PropsOrBool => match last_field(raw, 2)? {
+            Some(schema) => json_schema_props(schema, budget)?,
+            None => (last_field(raw, 1)?.map_or(Ok(0), wire::Field::int)? != 0).into(),
         },
-        Kind::PropsOrStrings => match last(raw, 1)? {
-            Some(schema) => props(schema, budget)?,
+        FieldType::PropsOrStrings => match last_field(raw, 1)? {
+            Some(schema) => json_schema_props(schema, budget)?,
             None => Value::Array(strings(raw, 2, budget)?),
         },
-        Kind::Strings => Value::Array(strings(raw, 1, budget)?),
-        Kind::Message(index) => {
+        FieldType::Strings => Value::Array(strings(raw, 1, budget)?),
+        FieldType::Message(index) => {
             let mut fields = match earlier_part {
                 Some(Value::Object(fields)) => fields,
                 _ => Map::new(),
             };
-            within(field.name, budget, |budget| {
-                message(at(index), raw.bytes()?, &mut fields, budget)
+            in_nested_budget(field.name, budget, |budget| {
+                message(message_at(index), raw.bytes()?, &mut fields, budget)
             })?;
             Value::Object(fields)
         }
@@ -181,10 +185,13 @@ fn single_value(
 }
 
 /// The last field of this number in a message.
-fn last(message: wire::Field<'_>, number: u32) -> Result<Option<wire::Field<'_>>, ProtobufError> {
+fn last_field(
+    message: wire::Field<'_>,
+    number: u32,
+) -> Result<Option<wire::Field<'_>>, ProtobufError> {
     let mut reader = Reader::new(message.bytes()?);
     let mut found = None;
-    while let Some(field) = reader.field()? {
+    while let Some(field) = reader.next_field()? {
         if field.number == number {
             found = Some(field);
         }
@@ -192,14 +199,14 @@ fn last(message: wire::Field<'_>, number: u32) -> Result<Option<wire::Field<'_>>
     Ok(found)
 }
 
-fn each(
+fn repeated_field(
     message: wire::Field<'_>,
     number: u32,
     mut read: impl FnMut(wire::Field<'_>) -> Result<Value, ProtobufError>,
 ) -> Result<Vec<Value>, ProtobufError> {
     let mut reader = Reader::new(message.bytes()?);
     let mut items = Vec::new();
-    while let Some(field) = reader.field()? {
+    while let Some(field) = reader.next_field()? {
         if field.number == number {
             items.push(read(field)?);
         }
@@ -212,16 +219,16 @@ fn strings(
     number: u32,
     budget: &mut Budget,
 ) -> Result<Vec<Value>, ProtobufError> {
-    each(message, number, |field| {
-        budget.value()?;
+    repeated_field(message, number, |field| {
+        budget.charge_value()?;
         Ok(field.string()?.into())
     })
 }
 
-fn props(field: wire::Field<'_>, budget: &mut Budget) -> Result<Value, ProtobufError> {
-    budget.value()?;
+fn json_schema_props(field: wire::Field<'_>, budget: &mut Budget) -> Result<Value, ProtobufError> {
+    budget.charge_value()?;
     let mut fields = Map::new();
-    within("", budget, |budget| {
+    in_nested_budget("", budget, |budget| {
         message(schema_props(), field.bytes()?, &mut fields, budget)
     })?;
     Ok(Value::Object(fields))
@@ -237,12 +244,12 @@ impl From<SyntaxError> for ProtobufError {
 }
 
 /// Decodes a time as JSON text. An empty message is the zero time, which becomes null.
-fn time(kind: Kind, raw: wire::Field<'_>) -> Result<Value, ProtobufError> {
+fn time(kind: FieldType, raw: wire::Field<'_>) -> Result<Value, ProtobufError> {
     if raw.bytes()?.is_empty() {
         return Ok(Value::Null);
     }
-    let seconds = last(raw, 1)?.map_or(Ok(0), wire::Field::int)?;
-    let nanos = last(raw, 2)?.map_or(Ok(0), wire::Field::int)?;
+    let seconds = last_field(raw, 1)?.map_or(Ok(0), wire::Field::int)?;
+    let nanos = last_field(raw, 2)?.map_or(Ok(0), wire::Field::int)?;
     let bad = || ProtobufError::Malformed("a time is out of range");
     let nanos = i32::try_from(nanos)
         .ok()
@@ -250,7 +257,7 @@ fn time(kind: Kind, raw: wire::Field<'_>) -> Result<Value, ProtobufError> {
         .ok_or_else(bad)?;
     let time = Timestamp::new(seconds, nanos).map_err(|_| bad())?;
     Ok(match kind {
-        Kind::MicroTime => time.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string().into(),
+        FieldType::MicroTime => time.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string().into(),
         _ => time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string().into(),
     })
 }

@@ -37,7 +37,7 @@ pub(super) struct Field {
     pub(super) name: &'static str,
     pub(super) number: u32,
     pub(super) cardinality: Cardinality,
-    pub(super) kind: Kind,
+    pub(super) kind: FieldType,
     /// Whether the field is not a pointer in Go, and is therefore always encoded.
     pub(super) encoded_when_empty: bool,
 }
@@ -55,7 +55,7 @@ pub(super) enum Cardinality {
 
 /// The type of a field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum FieldType {
     String,
     Int,
     Bool,
@@ -78,7 +78,7 @@ pub(super) enum Kind {
 }
 
 /// The message of this definition.
-pub(super) fn message(name: &str) -> Option<&'static Message> {
+pub(super) fn message_by_name(name: &str) -> Option<&'static Message> {
     MESSAGES
         .binary_search_by(|m| m.name.cmp(name))
         .ok()
@@ -86,14 +86,14 @@ pub(super) fn message(name: &str) -> Option<&'static Message> {
 }
 
 /// The message with this index.
-pub(super) fn at(index: usize) -> &'static Message {
+pub(super) fn message_at(index: usize) -> &'static Message {
     &MESSAGES[index]
 }
 
 /// The message of a JSON schema, for the types `JSONSchemaPropsOr…`.
 pub(super) fn schema_props() -> &'static Message {
     const NAME: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
-    message(NAME).expect("the table is made by the build script, with this message")
+    message_by_name(NAME).expect("the table is made by the build script, with this message")
 }
 
 /// Finds the fields that are always encoded. Fields of inline messages are described by the surrounding definition.
@@ -112,7 +112,7 @@ fn mark_encoded_when_empty(messages: &mut [Message]) {
             .iter()
             .filter(|f| f.cardinality == Cardinality::Inline);
         for field in inline {
-            if let (Kind::Message(inner), Some(outer)) =
+            if let (FieldType::Message(inner), Some(outer)) =
                 (field.kind, described.get(&index).copied())
             {
                 described.entry(inner).or_insert(outer);
@@ -124,28 +124,28 @@ fn mark_encoded_when_empty(messages: &mut [Message]) {
         for field in message
             .fields
             .iter_mut()
-            .filter(|f| f.cardinality == Cardinality::Single && f.kind != Kind::Bytes)
+            .filter(|f| f.cardinality == Cardinality::Single && f.kind != FieldType::Bytes)
         {
             let property = schema.and_then(|s| s.property(field.name));
             // Messages without a definition are options and lists, whose scalar fields are not
             // pointers.
             field.encoded_when_empty = match property {
                 Some(property) => is_encoded_when_empty(property, field.kind),
-                None => matches!(field.kind, Kind::String | Kind::Bool),
+                None => matches!(field.kind, FieldType::String | FieldType::Bool),
             };
         }
     }
 }
 
-fn is_encoded_when_empty(property: &Property, kind: Kind) -> bool {
+fn is_encoded_when_empty(property: &Property, kind: FieldType) -> bool {
     match property.omit {
         // JSON omits the zero value of this time, although it is not a pointer.
-        Omit::Null => property.name == "creationTimestamp",
-        Omit::Zero => true,
+        Omit::IfNull => property.name == "creationTimestamp",
+        Omit::IfZero => true,
         // A nil pointer that JSON always contains is null there, and so is a zero time.
         Omit::Never => {
-            matches!(kind, Kind::Time | Kind::MicroTime)
-                || property.empty.as_ref().is_some_and(|e| !e.is_null())
+            matches!(kind, FieldType::Time | FieldType::MicroTime)
+                || property.empty_value.as_ref().is_some_and(|e| !e.is_null())
         }
     }
 }
@@ -155,11 +155,11 @@ fn parse(line: &'static str) -> Message {
     let name = columns.next().unwrap_or_default();
     Message {
         name,
-        fields: columns.map(field).collect(),
+        fields: columns.map(parse_field).collect(),
     }
 }
 
-fn field(text: &'static str) -> Field {
+fn parse_field(text: &'static str) -> Field {
     let mut parts = text.split(':');
     let mut part = || {
         parts
@@ -178,22 +178,22 @@ fn field(text: &'static str) -> Field {
             .expect("the table is made by the build script, with numbers where they belong")
     };
     let kind = match ty.split_at(1) {
-        ("s", _) => Kind::String,
-        ("i", _) => Kind::Int,
-        ("b", _) => Kind::Bool,
-        ("y", _) => Kind::Bytes,
-        ("d", _) => Kind::Double,
-        ("Q", _) => Kind::Quantity,
-        ("T", _) => Kind::Time,
-        ("U", _) => Kind::MicroTime,
-        ("I", _) => Kind::IntOrString,
-        ("R", _) => Kind::RawExtension,
-        ("J", _) => Kind::Json,
-        ("A", _) => Kind::PropsOrArray,
-        ("B", _) => Kind::PropsOrBool,
-        ("S", _) => Kind::PropsOrStrings,
-        ("E", _) => Kind::Strings,
-        ("M", index) => Kind::Message(integer(index) as usize),
+        ("s", _) => FieldType::String,
+        ("i", _) => FieldType::Int,
+        ("b", _) => FieldType::Bool,
+        ("y", _) => FieldType::Bytes,
+        ("d", _) => FieldType::Double,
+        ("Q", _) => FieldType::Quantity,
+        ("T", _) => FieldType::Time,
+        ("U", _) => FieldType::MicroTime,
+        ("I", _) => FieldType::IntOrString,
+        ("R", _) => FieldType::RawExtension,
+        ("J", _) => FieldType::Json,
+        ("A", _) => FieldType::PropsOrArray,
+        ("B", _) => FieldType::PropsOrBool,
+        ("S", _) => FieldType::PropsOrStrings,
+        ("E", _) => FieldType::Strings,
+        ("M", index) => FieldType::Message(integer(index) as usize),
         (other, _) => unreachable!("the build script writes no type {other}"),
     };
     Field {

@@ -12,10 +12,10 @@ fn round_trip(object: &Value) -> Value {
     let decoded = decode(&body).unwrap();
     assert_eq!(decoded.api_version, text("apiVersion"));
     assert_eq!(decoded.kind, text("kind"));
-    checked(decoded.object)
+    normalized(decoded.object)
 }
 
-fn checked(mut object: Value) -> Value {
+fn normalized(mut object: Value) -> Value {
     let (group, version) = {
         let api_version = object["apiVersion"].as_str().unwrap();
         api_version.split_once('/').map_or(("", api_version), |x| x)
@@ -50,7 +50,7 @@ fn golden_bytes() {
         decoded,
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"k": "v"}})
     );
-    assert_eq!(checked(decoded), object);
+    assert_eq!(normalized(decoded), object);
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn pods_with_special_types_round_trip() {
         .as_object_mut()
         .unwrap()
         .remove("nodeSelector");
-    assert_eq!(round_trip(&pod), checked(expected));
+    assert_eq!(round_trip(&pod), normalized(expected));
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn other_kinds_and_lists_round_trip() {
             "properties": {"l": {"items": {"type": "string"}, "additionalProperties": false}},
         }}}]}}),
     ] {
-        assert_eq!(round_trip(&object), checked(object));
+        assert_eq!(round_trip(&object), normalized(object));
     }
 }
 
@@ -166,7 +166,7 @@ fn errors() {
     let items = [0x12u8, 0].repeat(crate::MEMORY_BYTES_MAX / 128);
     wire::put_varint(&mut many, items.len() as u64);
     many.extend_from_slice(&items);
-    assert_eq!(decode(&many), Err(Exceeded::Memory.into()));
+    assert_eq!(decode(&many), Err(LimitExceeded::Memory.into()));
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn depth_is_limited() {
         &object,
     )
     .unwrap_err();
-    assert_eq!(error, Exceeded::Depth.into());
+    assert_eq!(error, LimitExceeded::Depth.into());
 
     // Nested bodies in raw objects.
     let mut body = encode("v1", "ConfigMap", &json!({})).unwrap();
@@ -194,7 +194,7 @@ fn depth_is_limited() {
         body = b"k8s\0\x0a\x1d\x0a\x07apps/v1\x12\x12ControllerRevision".to_vec();
         put_bytes(&mut body, 2, &revision);
     }
-    assert_eq!(decode(&body), Err(Exceeded::Depth.into()));
+    assert_eq!(decode(&body), Err(LimitExceeded::Depth.into()));
 
     // Decoded objects have to be readable as JSON.
     let deep = |depth: usize| {
@@ -208,7 +208,7 @@ fn depth_is_limited() {
         decode(&body).map(drop)
     };
     assert_eq!(deep(crate::DEPTH_MAX - 1), Ok(()));
-    assert_eq!(deep(crate::DEPTH_MAX), Err(Exceeded::Depth.into()));
+    assert_eq!(deep(crate::DEPTH_MAX), Err(LimitExceeded::Depth.into()));
 }
 
 #[test]
@@ -230,15 +230,15 @@ fn watch_frames() {
 #[test]
 fn the_table_is_consistent() {
     for definition in crate::Schemas::builtin().definitions() {
-        let Some(message) = table::message(definition.name) else {
+        let Some(message) = table::message_by_name(definition.name) else {
             continue;
         };
         let mut fields = Map::new();
         read::message(message, &[], &mut fields, &mut Budget::default()).unwrap();
         assert!(fields.is_empty());
         for field in &message.fields {
-            if let Kind::Message(place) = field.kind {
-                table::at(place);
+            if let FieldType::Message(place) = field.kind {
+                table::message_at(place);
             }
             let known = definition.schema().property(field.name).is_some();
             let open = definition.schema().properties.is_empty()

@@ -105,7 +105,7 @@ impl<'a> Reader<'a> {
     }
 
     /// The next field, known or unknown.
-    pub(super) fn field(&mut self) -> Result<Option<Field<'a>>, ProtobufError> {
+    pub(super) fn next_field(&mut self) -> Result<Option<Field<'a>>, ProtobufError> {
         if self.rest.is_empty() {
             return Ok(None);
         }

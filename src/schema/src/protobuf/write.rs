@@ -5,10 +5,10 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use super::table::{Cardinality, Field, Message, at, schema_props};
+use super::table::{Cardinality, Field, Message, message_at, schema_props};
 use super::wire::{put_bytes, put_double, put_int};
-use super::{Kind, ProtobufError};
-use crate::budget::{DEPTH_MAX, Exceeded};
+use super::{FieldType, ProtobufError};
+use crate::budget::{DEPTH_MAX, LimitExceeded};
 
 /// Encodes the fields of an object. Fields that the message does not have are skipped.
 pub(super) fn message(
@@ -18,35 +18,35 @@ pub(super) fn message(
     depth: usize,
 ) -> Result<(), ProtobufError> {
     if depth > DEPTH_MAX {
-        return Err(Exceeded::Depth.into());
+        return Err(LimitExceeded::Depth.into());
     }
     for field in &message.fields {
         if field.cardinality == Cardinality::Inline {
-            if let Kind::Message(index) = field.kind {
+            if let FieldType::Message(index) = field.kind {
                 let mut inner = Vec::new();
-                self::message(at(index), fields, &mut inner, depth + 1)?;
+                self::message(message_at(index), fields, &mut inner, depth + 1)?;
                 put_bytes(out, field.number, &inner);
             }
             continue;
         }
         match fields.get(field.name) {
-            None | Some(Value::Null) if field.encoded_when_empty => empty(field, out, depth)?,
+            None | Some(Value::Null) if field.encoded_when_empty => zero_value(field, out, depth)?,
             None | Some(Value::Null) => {}
-            Some(value) => field_of(field, value, out, depth)?,
+            Some(value) => field_value(field, value, out, depth)?,
         }
     }
     Ok(())
 }
 
 /// Encodes the zero value of Go.
-fn empty(field: &Field, out: &mut Vec<u8>, depth: usize) -> Result<(), ProtobufError> {
+fn zero_value(field: &Field, out: &mut Vec<u8>, depth: usize) -> Result<(), ProtobufError> {
     let value = match field.kind {
-        Kind::Int | Kind::IntOrString => Value::from(0),
-        Kind::Bool => Value::Bool(false),
-        Kind::Double => Value::from(0.0),
-        Kind::String => Value::from(""),
-        Kind::Quantity => Value::from("0"),
-        Kind::Message(_) | Kind::Time | Kind::MicroTime => Value::Null,
+        FieldType::Int | FieldType::IntOrString => Value::from(0),
+        FieldType::Bool => Value::Bool(false),
+        FieldType::Double => Value::from(0.0),
+        FieldType::String => Value::from(""),
+        FieldType::Quantity => Value::from("0"),
+        FieldType::Message(_) | FieldType::Time | FieldType::MicroTime => Value::Null,
         _ => {
             put_bytes(out, field.number, b"");
             return Ok(());
@@ -55,7 +55,7 @@ fn empty(field: &Field, out: &mut Vec<u8>, depth: usize) -> Result<(), ProtobufE
     single_value(field, field.number, &value, out, depth)
 }
 
-fn field_of(
+fn field_value(
     field: &Field,
     value: &Value,
     out: &mut Vec<u8>,
@@ -106,11 +106,11 @@ pub(super) fn single_value(
     let string = || value.as_str().ok_or_else(|| wrong_type(field, "a string"));
     let mut inner = Vec::new();
     match field.kind {
-        Kind::String => {
+        FieldType::String => {
             put_bytes(out, number, string()?.as_bytes());
             return Ok(());
         }
-        Kind::Int => {
+        FieldType::Int => {
             put_int(
                 out,
                 number,
@@ -118,7 +118,7 @@ pub(super) fn single_value(
             );
             return Ok(());
         }
-        Kind::Bool => {
+        FieldType::Bool => {
             put_int(
                 out,
                 number,
@@ -129,7 +129,7 @@ pub(super) fn single_value(
             );
             return Ok(());
         }
-        Kind::Double => {
+        FieldType::Double => {
             put_double(
                 out,
                 number,
@@ -139,24 +139,24 @@ pub(super) fn single_value(
             );
             return Ok(());
         }
-        Kind::Bytes => {
+        FieldType::Bytes => {
             inner = STANDARD
                 .decode(string()?)
                 .map_err(|_| wrong_type(field, "base64"))?;
         }
-        Kind::Quantity => match value {
+        FieldType::Quantity => match value {
             Value::Number(n) => put_bytes(&mut inner, 1, n.to_string().as_bytes()),
             _ => put_bytes(&mut inner, 1, string()?.as_bytes()),
         },
         // A null time is an empty message.
-        Kind::Time | Kind::MicroTime if value.is_null() => {}
-        Kind::Time | Kind::MicroTime => {
+        FieldType::Time | FieldType::MicroTime if value.is_null() => {}
+        FieldType::Time | FieldType::MicroTime => {
             let time: Timestamp = string()?.parse().map_err(|_| wrong_type(field, "a time"))?;
             // Seconds are rounded down, as nanoseconds cannot be negative.
             let nanos = time.as_nanosecond().rem_euclid(1_000_000_000);
             let seconds = time.as_nanosecond().div_euclid(1_000_000_000);
             put_int(&mut inner, 1, seconds as i64);
-            let nanos = if field.kind == Kind::Time {
+            let nanos = if field.kind == FieldType::Time {
                 0
             } else {
                 nanos as i64 / 1000 * 1000
@@ -164,7 +164,7 @@ pub(super) fn single_value(
             put_int(&mut inner, 2, nanos);
         }
         // Field 1 is the type (0 for an integer), 2 the integer, 3 the string.
-        Kind::IntOrString => match value {
+        FieldType::IntOrString => match value {
             Value::String(s) => {
                 put_int(&mut inner, 1, 1);
                 put_int(&mut inner, 2, 0);
@@ -180,25 +180,27 @@ pub(super) fn single_value(
                 put_bytes(&mut inner, 3, b"");
             }
         },
-        Kind::RawExtension | Kind::Json => put_bytes(&mut inner, 1, value.to_string().as_bytes()),
-        Kind::PropsOrArray => match value {
+        FieldType::RawExtension | FieldType::Json => {
+            put_bytes(&mut inner, 1, value.to_string().as_bytes())
+        }
+        FieldType::PropsOrArray => match value {
             Value::Array(items) => items
                 .iter()
-                .try_for_each(|i| props(field, 2, i, &mut inner, depth))?,
-            _ => props(field, 1, value, &mut inner, depth)?,
+                .try_for_each(|i| json_schema_props(field, 2, i, &mut inner, depth))?,
+            _ => json_schema_props(field, 1, value, &mut inner, depth)?,
         },
-        Kind::PropsOrBool => match value {
+        FieldType::PropsOrBool => match value {
             Value::Bool(allows) => put_int(&mut inner, 1, (*allows).into()),
             _ => {
                 put_int(&mut inner, 1, 1);
-                props(field, 2, value, &mut inner, depth)?;
+                json_schema_props(field, 2, value, &mut inner, depth)?;
             }
         },
-        Kind::PropsOrStrings => match value {
+        FieldType::PropsOrStrings => match value {
             Value::Array(items) => strings(field, 2, items, &mut inner)?,
-            _ => props(field, 1, value, &mut inner, depth)?,
+            _ => json_schema_props(field, 1, value, &mut inner, depth)?,
         },
-        Kind::Strings => strings(
+        FieldType::Strings => strings(
             field,
             1,
             value
@@ -206,7 +208,7 @@ pub(super) fn single_value(
                 .ok_or_else(|| wrong_type(field, "a list"))?,
             &mut inner,
         )?,
-        Kind::Message(index) => {
+        FieldType::Message(index) => {
             let none = Map::new();
             let fields = if value.is_null() {
                 Some(&none)
@@ -214,7 +216,7 @@ pub(super) fn single_value(
                 value.as_object()
             };
             message(
-                at(index),
+                message_at(index),
                 fields.ok_or_else(|| wrong_type(field, "an object"))?,
                 &mut inner,
                 depth + 1,
@@ -225,7 +227,7 @@ pub(super) fn single_value(
     Ok(())
 }
 
-fn props(
+fn json_schema_props(
     field: &Field,
     number: u32,
     value: &Value,

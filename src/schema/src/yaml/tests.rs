@@ -73,20 +73,20 @@ fn aliases_count_for_the_budget() {
         let aliases = vec![format!("*a{}", i - 1); 10].join(", ");
         bomb += &format!("a{i}: &a{i} [{aliases}]\n");
     }
-    assert_eq!(parse(bomb.as_bytes()), Err(Exceeded::Memory.into()));
+    assert_eq!(parse(bomb.as_bytes()), Err(LimitExceeded::Memory.into()));
 
     let long = format!(
         "a: &a {}\nb: [{}]\n",
         "x".repeat(1 << 20),
         "*a,".repeat(MEMORY_BYTES_MAX >> 20)
     );
-    assert_eq!(parse(long.as_bytes()), Err(Exceeded::Memory.into()));
+    assert_eq!(parse(long.as_bytes()), Err(LimitExceeded::Memory.into()));
 
     let mut deep = String::from("a0: &a0 []\n");
     for i in 1..=DEPTH_MAX {
         deep += &format!("a{i}: &a{i} [*a{}]\n", i - 1);
     }
-    assert_eq!(parse(deep.as_bytes()), Err(Exceeded::Depth.into()));
+    assert_eq!(parse(deep.as_bytes()), Err(LimitExceeded::Depth.into()));
 }
 
 #[test]

@@ -15,9 +15,9 @@ use super::{MachineLog, Violation};
 pub(crate) struct CommittedIsNeverLost {
     entries: BTreeMap<u64, LoggedEntry>,
     /// The position of the newest applied entry.
-    last: Option<LogPosition>,
+    last_applied: Option<LogPosition>,
     /// Terms whose leader was checked.
-    terms: BTreeSet<u64>,
+    checked_terms: BTreeSet<u64>,
 }
 
 impl CommittedIsNeverLost {
@@ -36,8 +36,8 @@ impl CommittedIsNeverLost {
                 term,
                 elected: true,
                 ..
-            } if self.terms.insert(*term) => self.check_leader(machine, log, *term),
-            StorageEvent::Truncated { from } => match log.applied {
+            } if self.checked_terms.insert(*term) => self.check_leader(machine, log, *term),
+            StorageEvent::Truncated { from } => match log.applied_index {
                 Some(applied) if *from <= applied => Err(format!(
                     "{machine} truncates its log from {from} on, although it has applied {applied}"
                 )),
@@ -80,17 +80,19 @@ impl CommittedIsNeverLost {
             index: applied.index,
             term: applied.term,
         };
-        self.last = self.last.max(Some(position));
+        self.last_applied = self.last_applied.max(Some(position));
         Ok(())
     }
 
     fn check_leader(&self, machine: &str, log: &MachineLog, term: u64) -> Result<(), Violation> {
-        let Some(last) = self.last else {
+        let Some(last) = self.last_applied else {
             return Ok(());
         };
         let has_entry = match log.entries.get(&last.index) {
             Some(entry) => entry.term == last.term,
-            None => log.purged.is_some_and(|purged| purged.index >= last.index),
+            None => log
+                .last_purged
+                .is_some_and(|purged| purged.index >= last.index),
         };
         if has_entry || last.term >= term {
             return Ok(());
@@ -99,7 +101,7 @@ impl CommittedIsNeverLost {
             "{machine} leads term {term} without the committed entry {} of term {}; its log ends at {:?}",
             last.index,
             last.term,
-            log.last()
+            log.last_index()
         ))
     }
 }
@@ -164,9 +166,13 @@ mod tests {
     #[test]
     fn truncated_logs_with_applied_entries_are_found() {
         let mut invariant = CommittedIsNeverLost::default();
-        let mut own = log(&[entry(1, 1), entry(2, 1)]);
-        own.applied = Some(2);
+        let mut machine_log = log(&[entry(1, 1), entry(2, 1)]);
+        machine_log.applied_index = Some(2);
         let truncated = StorageEvent::Truncated { from: 2 };
-        assert!(invariant.check("a", &own, None, &truncated).is_err());
+        assert!(
+            invariant
+                .check("a", &machine_log, None, &truncated)
+                .is_err()
+        );
     }
 }

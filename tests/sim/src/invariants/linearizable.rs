@@ -23,7 +23,7 @@ pub(crate) struct Operation {
 #[derive(Debug, Clone)]
 pub(crate) enum OperationKind {
     /// A transaction. Every written value is unique.
-    Write { txn: Txn, answer: WriteAnswer },
+    Write { txn: Txn, answer: WriteResponse },
     /// A linearizable read of a key.
     Read {
         key: Bytes,
@@ -35,7 +35,7 @@ pub(crate) enum OperationKind {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) enum WriteAnswer {
+pub(crate) enum WriteResponse {
     Outcome(TxnOutcome),
     /// The transaction was not applied and never will be.
     NotWritten,
@@ -45,7 +45,7 @@ pub(crate) enum WriteAnswer {
 /// Checks all operations of a run against the applied states.
 pub(crate) fn check(operations: &[Operation], states: &AppliedStates) -> Result<(), Violation> {
     let mut written: HashMap<&Bytes, u64> = HashMap::new();
-    for (revision, changes) in states.all() {
+    for (revision, changes) in states.all_changes() {
         for (_, value) in changes {
             if let Some(value) = value
                 && let Some(before) = written.insert(value, revision)
@@ -72,7 +72,7 @@ fn check_operation(
     states: &AppliedStates,
     written: &HashMap<&Bytes, u64>,
 ) -> Result<(), Violation> {
-    let recent = |revision: u64| {
+    let check_not_stale = |revision: u64| {
         if revision < operation.revision_min {
             Err(format!(
                 "the answer is older than {}",
@@ -84,34 +84,34 @@ fn check_operation(
     };
     match &operation.kind {
         OperationKind::Write { txn, answer } => match answer {
-            WriteAnswer::Outcome(TxnOutcome::Committed { revision }) => {
-                recent(revision.0)?;
+            WriteResponse::Outcome(TxnOutcome::Committed { revision }) => {
+                check_not_stale(revision.0)?;
                 check_committed(txn, revision.0, states)
             }
-            WriteAnswer::Outcome(TxnOutcome::PreconditionFailed {
+            WriteResponse::Outcome(TxnOutcome::PreconditionFailed {
                 index,
                 current,
                 revision,
             }) => {
-                recent(revision.0)?;
+                check_not_stale(revision.0)?;
                 check_not_written(txn, written)?;
                 let condition = &txn.preconditions[*index];
                 check_value(condition.key(), revision.0, current.as_ref(), states)?;
-                if holds(condition, revision.0, states) {
+                if precondition_holds(condition, revision.0, states) {
                     return Err(format!("precondition {index} holds at {revision}"));
                 }
                 Ok(())
             }
-            WriteAnswer::NotWritten => check_not_written(txn, written),
-            WriteAnswer::Unknown => Ok(()),
+            WriteResponse::NotWritten => check_not_written(txn, written),
+            WriteResponse::Unknown => Ok(()),
         },
         OperationKind::Read { key, revision, kv } => {
-            recent(*revision)?;
+            check_not_stale(*revision)?;
             check_value(key, *revision, kv.as_ref(), states)
         }
         OperationKind::List { revision, kvs } => {
-            recent(*revision)?;
-            let expected: Vec<_> = states.all_at(*revision).collect();
+            check_not_stale(*revision)?;
+            let expected: Vec<_> = states.key_values_at(*revision).collect();
             let given: Vec<_> = kvs
                 .iter()
                 .map(|kv| (&kv.key, kv.mod_revision.0, &kv.value))
@@ -139,7 +139,7 @@ fn check_committed(txn: &Txn, revision: u64, states: &AppliedStates) -> Result<(
         return Err(format!("its revision changed {changes:?}"));
     }
     let mut conditions = txn.preconditions.iter();
-    match conditions.find(|condition| !holds(condition, before, states)) {
+    match conditions.find(|condition| !precondition_holds(condition, before, states)) {
         Some(failed) => Err(format!("{failed:?} did not hold at {before}")),
         None => Ok(()),
     }
@@ -158,14 +158,14 @@ fn check_not_written(txn: &Txn, written: &HashMap<&Bytes, u64>) -> Result<(), Vi
     Ok(())
 }
 
-fn holds(condition: &Precondition, revision: u64, states: &AppliedStates) -> bool {
-    let since = states
-        .at(condition.key(), revision)
-        .map_or(0, |(since, _)| since);
+fn precondition_holds(condition: &Precondition, revision: u64, states: &AppliedStates) -> bool {
+    let mod_revision = states
+        .value_at(condition.key(), revision)
+        .map_or(0, |(mod_revision, _)| mod_revision);
     match condition {
-        Precondition::ModRevision { revision, .. } => since == revision.0,
-        Precondition::Exists { .. } => since != 0,
-        Precondition::Absent { .. } => since == 0,
+        Precondition::ModRevision { revision, .. } => mod_revision == revision.0,
+        Precondition::Exists { .. } => mod_revision != 0,
+        Precondition::Absent { .. } => mod_revision == 0,
     }
 }
 
@@ -175,7 +175,7 @@ fn check_value(
     answered: Option<&KeyValue>,
     states: &AppliedStates,
 ) -> Result<(), Violation> {
-    let expected = states.at(key, revision);
+    let expected = states.value_at(key, revision);
     if answered.map(|kv| (kv.mod_revision.0, &kv.value)) == expected {
         Ok(())
     } else {
@@ -233,16 +233,25 @@ mod tests {
         }]
     }
 
-    fn read(revision_min: u64, revision: u64, value: &'static str, since: u64) -> [Operation; 1] {
+    fn read(
+        revision_min: u64,
+        revision: u64,
+        value: &'static str,
+        mod_revision: u64,
+    ) -> [Operation; 1] {
         let kind = OperationKind::Read {
             key: KEY,
             revision,
-            kv: Some(key_value(value, since)),
+            kv: Some(key_value(value, mod_revision)),
         };
         operation(revision_min, kind)
     }
 
-    fn swap(value: &'static str, expected: u64, answer: WriteAnswer) -> [Operation; 1] {
+    fn compare_and_swap(
+        value: &'static str,
+        expected: u64,
+        answer: WriteResponse,
+    ) -> [Operation; 1] {
         let txn = Txn {
             preconditions: vec![Precondition::ModRevision {
                 key: KEY,
@@ -270,26 +279,44 @@ mod tests {
         let states = states(&["x", "y"]);
         let committed = |revision| {
             let revision = Revision(revision);
-            WriteAnswer::Outcome(TxnOutcome::Committed { revision })
+            WriteResponse::Outcome(TxnOutcome::Committed { revision })
         };
         let right = committed(2);
-        assert_eq!(check(&swap("y", 1, right.clone()), &states), Ok(()));
+        assert_eq!(
+            check(&compare_and_swap("y", 1, right.clone()), &states),
+            Ok(())
+        );
         assert!(
-            check(&swap("y", 0, right), &states).is_err(),
+            check(&compare_and_swap("y", 0, right), &states).is_err(),
             "the precondition did not hold"
         );
         let lost = committed(3);
-        assert!(check(&swap("z", 2, lost), &states).is_err(), "lost");
-        assert!(check(&swap("y", 1, WriteAnswer::NotWritten), &states).is_err());
-        assert_eq!(check(&swap("y", 1, WriteAnswer::Unknown), &states), Ok(()));
-        let failed = WriteAnswer::Outcome(TxnOutcome::PreconditionFailed {
+        assert!(
+            check(&compare_and_swap("z", 2, lost), &states).is_err(),
+            "lost"
+        );
+        assert!(
+            check(
+                &compare_and_swap("y", 1, WriteResponse::NotWritten),
+                &states
+            )
+            .is_err()
+        );
+        assert_eq!(
+            check(&compare_and_swap("y", 1, WriteResponse::Unknown), &states),
+            Ok(())
+        );
+        let failed = WriteResponse::Outcome(TxnOutcome::PreconditionFailed {
             index: 0,
             current: Some(key_value("x", 1)),
             revision: Revision(1),
         });
-        assert_eq!(check(&swap("z", 5, failed.clone()), &states), Ok(()));
+        assert_eq!(
+            check(&compare_and_swap("z", 5, failed.clone()), &states),
+            Ok(())
+        );
         assert!(
-            check(&swap("z", 1, failed), &states).is_err(),
+            check(&compare_and_swap("z", 1, failed), &states).is_err(),
             "the precondition held"
         );
     }

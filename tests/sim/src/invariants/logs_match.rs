@@ -97,29 +97,29 @@ mod tests {
     fn different_entries_and_predecessors_are_found() {
         let mut invariant = LogsMatch::default();
         let (first, second) = (entry(1, 1, 5), entry(2, 2, 6));
-        let own = log(&[first, second]);
+        let machine_log = log(&[first, second]);
         assert_eq!(
-            invariant.check("a", &own, &StorageEvent::Entry(first)),
+            invariant.check("a", &machine_log, &StorageEvent::Entry(first)),
             Ok(())
         );
         assert_eq!(
-            invariant.check("a", &own, &StorageEvent::Entry(second)),
+            invariant.check("a", &machine_log, &StorageEvent::Entry(second)),
             Ok(())
         );
         assert_eq!(
-            invariant.check("b", &own, &StorageEvent::Entry(second)),
+            invariant.check("b", &machine_log, &StorageEvent::Entry(second)),
             Ok(())
         );
         let other = entry(2, 2, 7);
         assert!(
             invariant
-                .check("b", &own, &StorageEvent::Entry(other))
+                .check("b", &machine_log, &StorageEvent::Entry(other))
                 .is_err()
         );
-        let elsewhere = log(&[entry(1, 2, 9), second]);
+        let diverged_log = log(&[entry(1, 2, 9), second]);
         assert!(
             invariant
-                .check("b", &elsewhere, &StorageEvent::Entry(second))
+                .check("b", &diverged_log, &StorageEvent::Entry(second))
                 .is_err()
         );
     }

@@ -41,7 +41,7 @@ impl OneLeaderPerTerm {
 mod tests {
     use super::*;
 
-    fn elected(term: u64, leader: u64, elected: bool) -> StorageEvent {
+    fn vote(term: u64, leader: u64, elected: bool) -> StorageEvent {
         StorageEvent::Vote {
             term,
             leader,
@@ -52,10 +52,10 @@ mod tests {
     #[test]
     fn a_second_leader_of_a_term_is_found() {
         let mut invariant = OneLeaderPerTerm::default();
-        assert_eq!(invariant.check("a", &elected(1, 7, true)), Ok(()));
-        assert_eq!(invariant.check("b", &elected(1, 7, true)), Ok(()));
-        assert_eq!(invariant.check("b", &elected(1, 8, false)), Ok(()));
-        assert_eq!(invariant.check("b", &elected(2, 8, true)), Ok(()));
-        assert!(invariant.check("c", &elected(1, 8, true)).is_err());
+        assert_eq!(invariant.check("a", &vote(1, 7, true)), Ok(()));
+        assert_eq!(invariant.check("b", &vote(1, 7, true)), Ok(()));
+        assert_eq!(invariant.check("b", &vote(1, 8, false)), Ok(()));
+        assert_eq!(invariant.check("b", &vote(2, 8, true)), Ok(()));
+        assert!(invariant.check("c", &vote(1, 8, true)).is_err());
     }
 }

@@ -10,32 +10,32 @@ use kontiki_raft::simulation::StorageEvent;
 use super::Violation;
 
 /// A key and its new value.
-pub(crate) type Changed = (Bytes, Option<Bytes>);
+pub(crate) type KeyChange = (Bytes, Option<Bytes>);
 
 /// The applied history, as written by the first machine that applied each entry.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedStates {
     /// The changes of each revision.
-    revisions: BTreeMap<u64, Vec<Changed>>,
+    revisions: BTreeMap<u64, Vec<KeyChange>>,
     /// The hash of the state after each entry, and the machine that reported it.
-    states: HashMap<u64, (u64, String)>,
+    digests: HashMap<u64, (u64, String)>,
     /// The changes that each machine is writing.
-    machines: BTreeMap<String, Applying>,
+    machines: BTreeMap<String, MachineProgress>,
     /// The values of each key with their revisions.
     keys: BTreeMap<Bytes, Vec<(u64, Option<Bytes>)>>,
 }
 
 #[derive(Debug, Default)]
-struct Applying {
+struct MachineProgress {
     revision: u64,
-    changes: BTreeMap<u64, Vec<Changed>>,
+    changes: BTreeMap<u64, Vec<KeyChange>>,
 }
 
 impl AppliedStates {
     pub(crate) fn check(&mut self, machine: &str, event: &StorageEvent) -> Result<(), Violation> {
         match event {
             StorageEvent::Opened { applied, .. } => {
-                let applying = Applying {
+                let applying = MachineProgress {
                     revision: applied.map_or(0, |applied| applied.revision),
                     changes: BTreeMap::new(),
                 };
@@ -55,7 +55,7 @@ impl AppliedStates {
             StorageEvent::Applied(applied) => {
                 self.check_changes(machine, applied.revision)?;
                 let (digest, first) = self
-                    .states
+                    .digests
                     .entry(applied.index)
                     .or_insert_with(|| (applied.digest, machine.to_owned()));
                 if *digest != applied.digest {
@@ -108,26 +108,26 @@ impl AppliedStates {
     }
 
     /// The changes of a revision.
-    pub(crate) fn changes(&self, revision: u64) -> Option<&[Changed]> {
+    pub(crate) fn changes(&self, revision: u64) -> Option<&[KeyChange]> {
         self.revisions.get(&revision).map(Vec::as_slice)
     }
 
     /// The newest applied revision.
-    pub(crate) fn newest(&self) -> u64 {
+    pub(crate) fn newest_revision(&self) -> u64 {
         self.revisions
             .last_key_value()
             .map_or(0, |(revision, _)| *revision)
     }
 
     /// All changes, in order.
-    pub(crate) fn all(&self) -> impl Iterator<Item = (u64, &[Changed])> {
+    pub(crate) fn all_changes(&self) -> impl Iterator<Item = (u64, &[KeyChange])> {
         self.revisions
             .iter()
             .map(|(revision, changes)| (*revision, changes.as_slice()))
     }
 
     /// The value of a key at a revision, with the revision that wrote it.
-    pub(crate) fn at(&self, key: &[u8], revision: u64) -> Option<(u64, &Bytes)> {
+    pub(crate) fn value_at(&self, key: &[u8], revision: u64) -> Option<(u64, &Bytes)> {
         let values = self.keys.get(key)?;
         let count = values.partition_point(|(since, _)| *since <= revision);
         let (since, value) = values.get(count.checked_sub(1)?)?;
@@ -135,9 +135,12 @@ impl AppliedStates {
     }
 
     /// All keys at a revision in order, with their values and the revisions that wrote them.
-    pub(crate) fn all_at(&self, revision: u64) -> impl Iterator<Item = (&Bytes, u64, &Bytes)> {
+    pub(crate) fn key_values_at(
+        &self,
+        revision: u64,
+    ) -> impl Iterator<Item = (&Bytes, u64, &Bytes)> {
         self.keys.keys().filter_map(move |key| {
-            self.at(key, revision)
+            self.value_at(key, revision)
                 .map(|(since, value)| (key, since, value))
         })
     }
@@ -173,11 +176,11 @@ mod tests {
             assert_eq!(invariant.check("a", &event), Ok(()));
         }
         assert_eq!(
-            invariant.at(b"k", 1).unwrap(),
+            invariant.value_at(b"k", 1).unwrap(),
             (1, &Bytes::from_static(b"x"))
         );
         assert_eq!(
-            invariant.at(b"k", 9).unwrap(),
+            invariant.value_at(b"k", 9).unwrap(),
             (2, &Bytes::from_static(b"y"))
         );
         assert_eq!(invariant.check("b", &changed(1, "other")), Ok(()));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kontiki_raft::Change;
 
 use super::Violation;
-use super::states_are_equal::{AppliedStates, Changed};
+use super::states_are_equal::{AppliedStates, KeyChange};
 
 /// The position of a watcher.
 #[derive(Debug, Clone, Default)]
@@ -55,7 +55,7 @@ impl WatchPosition {
                 "a watcher receives revision {revision}, which no machine has applied"
             ));
         };
-        let given: Changed = (change.key.clone(), change.value.clone());
+        let given: KeyChange = (change.key.clone(), change.value.clone());
         if changes.get(self.changes_seen) != Some(&given) {
             return Err(format!(
                 "change {} of revision {revision} is {given:?} for a watcher, and the revision has {changes:?}",

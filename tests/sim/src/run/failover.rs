@@ -6,7 +6,7 @@ use kontiki_raft::{Op, Store, Txn};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::clients::request;
+use crate::clients::await_response;
 use crate::cluster::SimulatedMaster;
 use crate::scenario::{Fault, Target};
 
@@ -30,14 +30,15 @@ const FAULTS: [(Fault, Duration); 3] = [
 ];
 
 /// The times of successful writes.
-type Times = Arc<Mutex<Vec<Duration>>>;
+type WriteTimes = Arc<Mutex<Vec<Duration>>>;
 
 #[test]
-fn others_write_soon_after_the_leaders_network_fails() {
+fn other_masters_accept_writes_soon_after_the_leaders_network_fails() {
     for (fault, gap_max) in FAULTS {
         for seed in 1..=2 {
             let (directory, runtime) = new_environment();
-            for (name, gap) in runtime.block_on(gaps(seed, directory.path(), &fault)) {
+            for (name, gap) in runtime.block_on(longest_write_gaps(seed, directory.path(), &fault))
+            {
                 assert!(gap < gap_max, "{fault:?}, seed {seed}: {gap:?} at {name}");
             }
         }
@@ -45,7 +46,7 @@ fn others_write_soon_after_the_leaders_network_fails() {
 }
 
 /// The longest times without a write at each of the other masters.
-async fn gaps(seed: u64, directory: &Path, fault: &Fault) -> Vec<(String, Duration)> {
+async fn longest_write_gaps(seed: u64, directory: &Path, fault: &Fault) -> Vec<(String, Duration)> {
     let cluster = new_cluster(seed, directory, false);
     form_cluster(3, &cluster).await.expect("a cluster");
     let others = loop {
@@ -57,15 +58,19 @@ async fn gaps(seed: u64, directory: &Path, fault: &Fault) -> Vec<(String, Durati
         tokio::time::sleep(Duration::from_millis(10)).await;
     };
     let mut writers = JoinSet::new();
-    let mut written: Vec<Times> = Vec::new();
+    let mut written: Vec<WriteTimes> = Vec::new();
     for master in &others {
-        let answered = Arc::default();
-        written.push(Arc::clone(&answered));
-        writers.spawn(write(Arc::clone(&cluster), Arc::clone(master), answered));
+        let write_times = Arc::default();
+        written.push(Arc::clone(&write_times));
+        writers.spawn(write_continuously(
+            Arc::clone(&cluster),
+            Arc::clone(master),
+            write_times,
+        ));
     }
     tokio::time::sleep(Duration::from_millis(300)).await;
     let from = cluster.simulation.elapsed();
-    faults::inject(&cluster, fault, &mut Pending::new());
+    faults::inject(&cluster, fault, &mut DelayedTasks::new());
     tokio::time::sleep(FAULT_TIME).await;
     writers.shutdown().await;
     let end = cluster.simulation.elapsed();
@@ -81,7 +86,11 @@ async fn gaps(seed: u64, directory: &Path, fault: &Fault) -> Vec<(String, Durati
 }
 
 /// Writes at a master, and records the times of successful writes.
-async fn write(cluster: Arc<SimulatedCluster>, master: Arc<SimulatedMaster>, answered: Times) {
+async fn write_continuously(
+    cluster: Arc<SimulatedCluster>,
+    master: Arc<SimulatedMaster>,
+    write_times: WriteTimes,
+) {
     let mut writes = JoinSet::new();
     loop {
         let op = Op::Put {
@@ -94,10 +103,10 @@ async fn write(cluster: Arc<SimulatedCluster>, master: Arc<SimulatedMaster>, ans
             ops: vec![op],
         };
         let running = master.running().expect("the master runs during the test");
-        let (cluster, answered) = (Arc::clone(&cluster), Arc::clone(&answered));
+        let (cluster, write_times) = (Arc::clone(&cluster), Arc::clone(&write_times));
         writes.spawn(async move {
-            if let Some(Ok(_)) = request(&running, running.store.txn(txn)).await {
-                answered.lock().push(cluster.simulation.elapsed());
+            if let Some(Ok(_)) = await_response(&running, running.store.txn(txn)).await {
+                write_times.lock().push(cluster.simulation.elapsed());
             }
         });
         tokio::time::sleep(WRITE_INTERVAL).await;

@@ -27,39 +27,39 @@ const JSON: &str = "application/json";
 
 /// The CPU time that the processes have used up to a moment.
 #[derive(Clone, Copy)]
-pub(super) struct Usage {
-    pub(super) at: Instant,
-    pub(super) master: Duration,
-    nodes: Duration,
+pub(super) struct CpuUsage {
+    pub(super) sampled_at: Instant,
+    pub(super) master_cpu: Duration,
+    nodes_cpu: Duration,
 }
 
 /// The progress of a step, and its cost.
 pub(super) struct Progress {
     done: u64,
-    wanted: u64,
-    start: Usage,
-    end: Usage,
+    target: u64,
+    start: CpuUsage,
+    end: CpuUsage,
 }
 
 impl Progress {
     pub(super) fn is_complete(&self) -> bool {
-        self.done >= self.wanted
+        self.done >= self.target
     }
 }
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (start, end) = (self.start, self.end);
-        let seconds = (end.at - start.at).as_secs_f64();
+        let seconds = (end.sampled_at - start.sampled_at).as_secs_f64();
         let each_ms = |cpu: Duration| cpu.as_secs_f64() * 1e3 / self.done.max(1) as f64;
         write!(
             f,
             "{} of {} in {seconds:.1} s, {:.0}/s; CPU for each: master {:.2} ms, fake nodes {:.2} ms",
             self.done,
-            self.wanted,
+            self.target,
             self.done as f64 / seconds,
-            each_ms(end.master.saturating_sub(start.master)),
-            each_ms(end.nodes.saturating_sub(start.nodes)),
+            each_ms(end.master_cpu.saturating_sub(start.master_cpu)),
+            each_ms(end.nodes_cpu.saturating_sub(start.nodes_cpu)),
         )
     }
 }
@@ -76,8 +76,8 @@ pub(super) struct FakeNodeCluster {
 
 impl FakeNodeCluster {
     /// Starts the lab, and waits until its nodes are ready and pods can be created.
-    pub(super) fn up(kontiki: &Path, nodes: u64) -> Result<FakeNodeCluster> {
-        let lab = TestLab::up_with_program(kontiki, 1, &["--fake-nodes", &nodes.to_string()])?;
+    pub(super) fn start(kontiki: &Path, nodes: u64) -> Result<FakeNodeCluster> {
+        let lab = TestLab::start_with_program(kontiki, 1, &["--fake-nodes", &nodes.to_string()])?;
         let (init, dir) = (
             lab.lab().host_pid("master-1")?,
             lab.path().display().to_string(),
@@ -111,7 +111,7 @@ impl FakeNodeCluster {
     }
 
     async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Value> {
-        let answer = self.api.raw(method, path, JSON, body).await;
+        let answer = self.api.request_raw(method, path, JSON, body).await;
         let answer = answer.with_context(|| path.to_owned())?;
         Ok(serde_json::from_slice(&answer.body)?)
     }
@@ -158,15 +158,17 @@ impl FakeNodeCluster {
     pub(super) fn nodes_not_ready(&self) -> Result<usize> {
         let list = self.get("/api/v1/nodes")?;
         let nodes = list["items"].as_array().into_iter().flatten();
-        Ok(nodes.filter(|n| !crate::bench::worker::is_ready(n)).count())
+        Ok(nodes
+            .filter(|n| !crate::bench::worker_join::is_node_ready(n))
+            .count())
     }
 
-    pub(super) fn usage(&self) -> Result<Usage> {
+    pub(super) fn cpu_usage(&self) -> Result<CpuUsage> {
         let nodes = self.node_pids.iter().map(|pid| process::cpu_time(*pid));
-        Ok(Usage {
-            at: Instant::now(),
-            master: process::cpu_time(self.master_pid)?,
-            nodes: nodes.sum::<Result<_>>()?,
+        Ok(CpuUsage {
+            sampled_at: Instant::now(),
+            master_cpu: process::cpu_time(self.master_pid)?,
+            nodes_cpu: nodes.sum::<Result<_>>()?,
         })
     }
 
@@ -178,20 +180,20 @@ impl FakeNodeCluster {
     }
 
     /// Waits until `count` has reached `wanted`, or the time since `start` has reached `limit`.
-    pub(super) fn follow(
+    pub(super) fn wait_for_progress(
         &self,
-        start: Usage,
+        start: CpuUsage,
         wanted: u64,
         limit: Duration,
         count: impl Fn() -> Result<u64>,
     ) -> Result<Progress> {
         loop {
             let done = count()?;
-            if done >= wanted || start.at.elapsed() > limit {
-                let end = self.usage()?;
+            if done >= wanted || start.sampled_at.elapsed() > limit {
+                let end = self.cpu_usage()?;
                 return Ok(Progress {
                     done,
-                    wanted,
+                    target: wanted,
                     start,
                     end,
                 });

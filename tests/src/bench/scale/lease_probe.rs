@@ -32,11 +32,11 @@ impl<'a> LeaseProbe<'a> {
         let task = cluster.runtime.spawn(async move {
             let (path, mut took, mut failed) = (format!("{LEASES}/{name}"), Vec::new(), 0);
             // This call opens the connection. If it fails, the first renewal opens it.
-            let _ = api.raw(Method::GET, &path, "", "".into()).await;
+            let _ = api.request_raw(Method::GET, &path, "", "".into()).await;
             while !stopped.is_cancelled() {
                 let patch = json!({"spec": {"leaseTransitions": took.len() + 1}}).to_string();
                 let start = Instant::now();
-                let renewal = api.raw(Method::PATCH, &path, MERGE_PATCH, patch.into());
+                let renewal = api.request_raw(Method::PATCH, &path, MERGE_PATCH, patch.into());
                 failed += usize::from(renewal.await.is_err());
                 took.push(start.elapsed());
                 tokio::time::sleep(INTERVAL).await;

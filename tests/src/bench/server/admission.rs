@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::objects::{CONFIG_MAPS, WRITE_NAMESPACE, encode};
 use super::under_test::ServerUnderTest;
-use super::{Print, ROUNDS, line, median, microseconds};
+use super::{Print, ROUNDS, format_comparison, median, microseconds};
 use crate::bench::http::Connection;
 
 const WRITES: usize = 100;
@@ -30,18 +30,18 @@ pub(super) async fn compare(servers: &[ServerUnderTest], print: Print<'_>) -> Re
             let mut connection = server.admin.connect().await?;
             let mut rounds = Vec::new();
             for round in 0..ROUNDS {
-                let before = time_of_creations(&mut connection).await?;
+                let before = create_admission_time(&mut connection).await?;
                 for n in round * WRITES..(round + 1) * WRITES {
                     connection.call("POST", &path, object(n)).await?;
                 }
-                let time = time_of_creations(&mut connection)
+                let time = create_admission_time(&mut connection)
                     .await?
                     .saturating_sub(before);
                 rounds.push(time / u32::try_from(WRITES)?);
             }
             figures.push(microseconds(median(rounds)));
         }
-        print(&line(name, "us", &figures));
+        print(&format_comparison(name, "us", &figures));
     }
     Ok(())
 }
@@ -55,7 +55,7 @@ fn pod(n: usize) -> Bytes {
 }
 
 /// The time that the admission of all creations has taken so far.
-async fn time_of_creations(connection: &mut Connection) -> Result<Duration> {
+async fn create_admission_time(connection: &mut Connection) -> Result<Duration> {
     let metrics = connection.call("GET", "/metrics", Bytes::new()).await?;
     let mut seconds = 0.0;
     for sample in std::str::from_utf8(&metrics)?.lines() {

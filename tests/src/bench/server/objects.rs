@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::under_test::wait_for;
-use crate::bench::http::Access;
+use super::under_test::wait_until_served;
+use crate::bench::http::ApiClientConfig;
 
 /// The namespace with the objects that are read.
 pub(super) const READ_NAMESPACE: &str = "read";
@@ -15,7 +15,7 @@ pub(super) const READ_NAMESPACE: &str = "read";
 pub(super) const WRITE_NAMESPACE: &str = "written";
 /// The objects of each kind in [`READ_NAMESPACE`].
 pub(super) const OBJECTS: usize = 2000;
-pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub(super) const CRDS_PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const ROLES: usize = 1000;
 const CREATORS: usize = 16;
@@ -28,7 +28,7 @@ pub(super) struct Collection {
     plural: &'static str,
     kind: &'static str,
     /// The top-level field that holds the data.
-    member: &'static str,
+    data_field: &'static str,
 }
 
 pub(super) const CONFIG_MAPS: Collection = Collection {
@@ -36,14 +36,14 @@ pub(super) const CONFIG_MAPS: Collection = Collection {
     api_version: "v1",
     plural: "configmaps",
     kind: "ConfigMap",
-    member: "data",
+    data_field: "data",
 };
 pub(super) const WIDGETS: Collection = Collection {
     root: "apis",
     api_version: "example.com/v1",
     plural: "widgets",
     kind: "Widget",
-    member: "spec",
+    data_field: "spec",
 };
 
 impl Collection {
@@ -54,7 +54,7 @@ impl Collection {
         )
     }
 
-    pub(super) fn path_of(&self, namespace: &str, n: usize) -> String {
+    pub(super) fn object_path(&self, namespace: &str, n: usize) -> String {
         format!("{}/bench-{n}", self.path(namespace))
     }
 
@@ -64,7 +64,7 @@ impl Collection {
         let Collection {
             api_version,
             kind,
-            member,
+            data_field: member,
             ..
         } = self;
         let metadata = format!(
@@ -79,7 +79,7 @@ impl Collection {
 }
 
 /// The resourceVersion of an object or a list in JSON.
-pub(super) fn revision(json: &[u8]) -> Result<String> {
+pub(super) fn resource_version(json: &[u8]) -> Result<String> {
     #[derive(serde::Deserialize)]
     struct View {
         metadata: Metadata,
@@ -100,7 +100,7 @@ pub(super) fn encode(object: &Value) -> Bytes {
 
 /// Creates the objects of these numbers in a collection, several at a time.
 pub(super) async fn create_many(
-    access: &Access,
+    access: &ApiClientConfig,
     path: &str,
     count: usize,
     object: impl Fn(usize) -> Bytes,
@@ -117,7 +117,7 @@ pub(super) async fn create_many(
 }
 
 /// A definition with one version whose `spec` has this schema.
-pub(super) fn definition(group: &str, kind: &str, spec: &Value) -> Value {
+pub(super) fn custom_resource_definition(group: &str, kind: &str, spec: &Value) -> Value {
     let plural = format!("{}s", kind.to_lowercase());
     let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
     json!({
@@ -145,14 +145,18 @@ fn binding(name: &str) -> Value {
 }
 
 /// Creates the namespaces, the definition of [`WIDGETS`] and the objects that are read. Returns the access of a service account.
-pub(super) async fn prepare(admin: &Access) -> Result<Access> {
+pub(super) async fn create_fixtures(admin: &ApiClientConfig) -> Result<ApiClientConfig> {
     let mut connection = admin.connect().await?;
     let mut create =
         async |path: &str, object: Value| connection.call("POST", path, encode(&object)).await;
     let named = |name: &str| json!({"metadata": {"name": name}});
     let text = json!({"type": "string"});
     let spec = json!({"type": "object", "properties": {"after": text, "payload": text}});
-    create(DEFINITIONS, definition("example.com", WIDGETS.kind, &spec)).await?;
+    create(
+        CRDS_PATH,
+        custom_resource_definition("example.com", WIDGETS.kind, &spec),
+    )
+    .await?;
     create(&format!("{RBAC}/clusterroles"), role("default", &["*"])).await?;
     for namespace in [READ_NAMESPACE, WRITE_NAMESPACE] {
         create("/api/v1/namespaces", named(namespace)).await?;
@@ -175,14 +179,14 @@ pub(super) async fn prepare(admin: &Access) -> Result<Access> {
     )?;
     for collection in [CONFIG_MAPS, WIDGETS] {
         let path = collection.path(READ_NAMESPACE);
-        wait_for(&account, &path).await?;
+        wait_until_served(&account, &path).await?;
         create_many(admin, &path, OBJECTS, |n| collection.object(n, "")).await?;
     }
     Ok(account)
 }
 
 /// Creates 1,000 ClusterRoles, each with a ClusterRoleBinding and a RoleBinding in [`READ_NAMESPACE`] for another service account.
-pub(super) async fn create_roles(admin: &Access) -> Result<()> {
+pub(super) async fn create_roles(admin: &ApiClientConfig) -> Result<()> {
     let name = |n: usize| format!("bench-{n}");
     create_many(admin, &format!("{RBAC}/clusterroles"), ROLES, |n| {
         encode(&role(&name(n), &["get", "list"]))

@@ -10,14 +10,14 @@ use anyhow::{Context, Result};
 use kontiki_pki::{Ca, Profile};
 
 use crate::bench::etcd::Etcd;
-use crate::bench::http::Access;
+use crate::bench::http::ApiClientConfig;
 use crate::{host, process};
 
 /// No other server on the test host uses this port.
 const PORT: u16 = 7443;
 
 /// The running processes. Dropping it ends them and removes their files.
-pub(super) struct Reference {
+pub(super) struct UpstreamServer {
     program: PathBuf,
     command: Command,
     server: Child,
@@ -25,10 +25,10 @@ pub(super) struct Reference {
     dir: tempfile::TempDir,
 }
 
-impl Reference {
+impl UpstreamServer {
     /// Starts etcd and the API server, with the same authorization and admission as Kontiki, and
     /// returns an administrator's access. The server is not ready yet.
-    pub(super) fn start(program: &Path) -> Result<(Reference, Access)> {
+    pub(super) fn start(program: &Path) -> Result<(UpstreamServer, ApiClientConfig)> {
         let dir = tempfile::Builder::new()
             .prefix("kontiki-bench-reference-")
             .tempdir()?;
@@ -61,13 +61,13 @@ impl Reference {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::create(dir.path().join("log"))?);
-        let access = Access::new(address, ca.cert_pem(), &admin)?;
+        let access = ApiClientConfig::new(address, ca.cert_pem(), &admin)?;
         let server = command
             .spawn()
             .with_context(|| format!("cannot run {}", program.display()))?;
         let program = program.to_owned();
         Ok((
-            Reference {
+            UpstreamServer {
                 program,
                 command,
                 server,
@@ -100,14 +100,14 @@ impl Reference {
         Ok(())
     }
 
-    /// Starts the API server again after [`Reference::kill`].
+    /// Starts the API server again after [`UpstreamServer::kill`].
     pub(super) fn restart(&mut self) -> Result<()> {
         self.server = self.command.spawn()?;
         Ok(())
     }
 }
 
-impl Drop for Reference {
+impl Drop for UpstreamServer {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.kill();

@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 
 use super::objects::{self, Collection, OBJECTS, READ_NAMESPACE, WRITE_NAMESPACE};
 use super::under_test::ServerUnderTest;
-use crate::bench::http::{Access, Connection};
+use crate::bench::http::{ApiClientConfig, Connection};
 
 pub(super) const CLIENTS: usize = 16;
 /// Lists use fewer clients, so that a round of a slow server stays short.
@@ -48,35 +48,39 @@ impl OperationStats {
 
 /// When clients stop.
 #[derive(Clone, Copy)]
-enum Until {
+enum StopCondition {
     /// After [`MEASUREMENT_DURATION`].
     Time,
     Count(usize),
 }
 
 /// Connected clients of one collection.
-pub(super) struct Load<'a> {
+pub(super) struct LoadClients<'a> {
     server: &'a ServerUnderTest,
     collection: Collection,
     connections: Vec<Connection>,
 }
 
-impl<'a> Load<'a> {
+impl<'a> LoadClients<'a> {
     pub(super) async fn connect(
         server: &'a ServerUnderTest,
-        client: &Access,
+        client: &ApiClientConfig,
         collection: Collection,
-    ) -> Result<Load<'a>> {
+    ) -> Result<LoadClients<'a>> {
         let connected = (0..CLIENTS).map(|_| async move {
             let mut connection = client.connect().await?;
             // A first request ensures that the server has finished the handshake.
             connection
-                .call("GET", &collection.path_of(READ_NAMESPACE, 0), Bytes::new())
+                .call(
+                    "GET",
+                    &collection.object_path(READ_NAMESPACE, 0),
+                    Bytes::new(),
+                )
                 .await?;
             anyhow::Ok(connection)
         });
         let connections = try_join_all(connected).await?;
-        Ok(Load {
+        Ok(LoadClients {
             server,
             collection,
             connections,
@@ -88,17 +92,18 @@ impl<'a> Load<'a> {
         let request = |n| {
             (
                 "GET",
-                collection.path_of(READ_NAMESPACE, n % OBJECTS),
+                collection.object_path(READ_NAMESPACE, n % OBJECTS),
                 Bytes::new(),
             )
         };
-        self.run(CLIENTS, Until::Time, request, |_, _| Ok(())).await
+        self.run(CLIENTS, StopCondition::Time, request, |_, _| Ok(()))
+            .await
     }
 
     pub(super) async fn list(&mut self) -> Result<OperationStats> {
         let path = self.collection.path(READ_NAMESPACE);
         let request = |_| ("GET", path.clone(), Bytes::new());
-        self.run(LISTING_CLIENTS, Until::Time, request, |_, _| Ok(()))
+        self.run(LISTING_CLIENTS, StopCondition::Time, request, |_, _| Ok(()))
             .await
     }
 
@@ -115,18 +120,22 @@ impl<'a> Load<'a> {
                 collection.object(n, ""),
             )
         };
-        let note = |n: usize, answer: &[u8]| {
-            created.borrow_mut().push((n, objects::revision(answer)?));
+        let record_created = |n: usize, answer: &[u8]| {
+            created
+                .borrow_mut()
+                .push((n, objects::resource_version(answer)?));
             Ok(())
         };
-        let create = self.run(CLIENTS, Until::Time, request, note).await?;
+        let create = self
+            .run(CLIENTS, StopCondition::Time, request, record_created)
+            .await?;
         let created: Vec<(usize, String)> = created.into_inner();
-        let all = Until::Count(created.len());
+        let all = StopCondition::Count(created.len());
         let request = |i: usize| {
             let (n, revision) = &created[i];
             (
                 "PUT",
-                collection.path_of(WRITE_NAMESPACE, *n),
+                collection.object_path(WRITE_NAMESPACE, *n),
                 collection.object(*n, revision),
             )
         };
@@ -134,7 +143,7 @@ impl<'a> Load<'a> {
         let request = |n| {
             (
                 "DELETE",
-                collection.path_of(WRITE_NAMESPACE, n),
+                collection.object_path(WRITE_NAMESPACE, n),
                 Bytes::new(),
             )
         };
@@ -146,11 +155,11 @@ impl<'a> Load<'a> {
     async fn run(
         &mut self,
         clients: usize,
-        until: Until,
+        until: StopCondition,
         request: impl Fn(usize) -> (&'static str, String, Bytes),
-        answered: impl Fn(usize, &[u8]) -> Result<()>,
+        on_response: impl Fn(usize, &[u8]) -> Result<()>,
     ) -> Result<OperationStats> {
-        let (request, answered, next) = (&request, &answered, &Cell::new(0));
+        let (request, on_response, next) = (&request, &on_response, &Cell::new(0));
         let cpu = self.server.cpu_time()?;
         let started = Instant::now();
         let clients = self.connections[..clients]
@@ -158,15 +167,15 @@ impl<'a> Load<'a> {
             .map(|connection| async move {
                 let mut latencies = Vec::new();
                 while match until {
-                    Until::Time => started.elapsed() < MEASUREMENT_DURATION,
-                    Until::Count(count) => next.get() < count,
+                    StopCondition::Time => started.elapsed() < MEASUREMENT_DURATION,
+                    StopCondition::Count(count) => next.get() < count,
                 } {
                     let n = next.replace(next.get() + 1);
                     let (method, path, body) = request(n);
                     let sent = Instant::now();
                     let answer = connection.call(method, &path, body).await?;
                     latencies.push(sent.elapsed());
-                    answered(n, &answer)?;
+                    on_response(n, &answer)?;
                 }
                 anyhow::Ok(latencies)
             });

@@ -9,24 +9,24 @@ use bytes::Bytes;
 use tokio::runtime::Runtime;
 
 use super::Print;
-use super::reference::Reference;
-use crate::bench::http::Access;
+use super::reference::UpstreamServer;
+use crate::bench::http::ApiClientConfig;
 use crate::node::{Role, TestNode};
 use crate::process;
 
 const ANSWER_DEADLINE: Duration = Duration::from_secs(180);
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running API server without controllers.
 pub(super) struct ServerUnderTest {
     /// Access with a certificate of `system:masters`.
-    pub(super) admin: Access,
+    pub(super) admin: ApiClientConfig,
     processes: Processes,
 }
 
 enum Processes {
     Kontiki(Box<TestNode>),
-    Reference(Box<Reference>),
+    Reference(Box<UpstreamServer>),
 }
 
 /// Starts Kontiki and then the reference (upstream's server); returns when they are ready.
@@ -38,7 +38,7 @@ pub(super) fn start(
 ) -> Result<Vec<ServerUnderTest>> {
     let node = TestNode::start(kontiki, Role::Server)?;
     let mut servers = vec![ServerUnderTest {
-        admin: Access::from_kubeconfig(&node.kubeconfig())?,
+        admin: ApiClientConfig::from_kubeconfig(&node.kubeconfig())?,
         processes: Processes::Kontiki(Box::new(node)),
     }];
     let Some(program) = reference else {
@@ -46,8 +46,8 @@ pub(super) fn start(
         return Ok(servers);
     };
     let started = Instant::now();
-    let (reference, admin) = Reference::start(program)?;
-    let ready = runtime.block_on(wait_for(&admin, "/readyz"));
+    let (reference, admin) = UpstreamServer::start(program)?;
+    let ready = runtime.block_on(wait_until_served(&admin, "/readyz"));
     let ready_after_ms = started.elapsed().as_millis();
     ready.map_err(|e| e.context(reference.log_tail()))?;
     print(&format!(
@@ -60,7 +60,7 @@ pub(super) fn start(
 }
 
 /// Repeats a GET until it succeeds.
-pub(super) async fn wait_for(access: &Access, path: &str) -> Result<()> {
+pub(super) async fn wait_until_served(access: &ApiClientConfig, path: &str) -> Result<()> {
     let started = Instant::now();
     loop {
         let answer = async {
@@ -73,7 +73,7 @@ pub(super) async fn wait_for(access: &Access, path: &str) -> Result<()> {
         match answer.await {
             Ok(_) => return Ok(()),
             Err(e) if started.elapsed() > ANSWER_DEADLINE => return Err(e),
-            Err(_) => tokio::time::sleep(POLL).await,
+            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
@@ -108,8 +108,8 @@ impl ServerUnderTest {
             Processes::Kontiki(node) => node.restart()?,
             Processes::Reference(reference) => reference.restart()?,
         }
-        wait_for(&self.admin, "/readyz").await?;
-        wait_for(&self.admin, path).await?;
+        wait_until_served(&self.admin, "/readyz").await?;
+        wait_until_served(&self.admin, path).await?;
         Ok(started.elapsed())
     }
 }

@@ -12,36 +12,38 @@ use hyper::body::Incoming;
 use super::objects::{self, Collection, WRITE_NAMESPACE};
 use super::requests::{MEASUREMENT_DURATION, OperationStats};
 use super::under_test::ServerUnderTest;
-use crate::bench::http::Access;
+use crate::bench::http::ApiClientConfig;
 
 const WATCHERS: u32 = 200;
 const EVENT_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Measures deliveries. The CPU time is per delivery, including its share of the write. Rate and
 /// latency are per write, until all watches have received it.
-pub(super) async fn deliveries(
+pub(super) async fn measure_deliveries(
     server: &ServerUnderTest,
-    client: &Access,
+    client: &ApiClientConfig,
     collection: Collection,
 ) -> Result<OperationStats> {
     let path = collection.path(WRITE_NAMESPACE);
     let mut writer = server.admin.connect().await?;
     let mut revision =
-        objects::revision(&writer.call("POST", &path, collection.object(0, "")).await?)?;
+        objects::resource_version(&writer.call("POST", &path, collection.object(0, "")).await?)?;
     let watch = &format!("{path}?watch=1&resourceVersion={revision}");
     let watchers = (0..WATCHERS).map(|_| async move {
         let mut connection = client.connect().await?;
-        let events = connection.open("GET", watch, Bytes::new()).await?;
+        let events = connection
+            .send_streaming("GET", watch, Bytes::new())
+            .await?;
         anyhow::Ok((connection, events.into_body()))
     });
     let mut watchers = try_join_all(watchers).await?;
-    let path = collection.path_of(WRITE_NAMESPACE, 0);
+    let path = collection.object_path(WRITE_NAMESPACE, 0);
     let mut latencies = Vec::new();
     let cpu = server.cpu_time()?;
     let started = Instant::now();
     while started.elapsed() < MEASUREMENT_DURATION {
         let sent = Instant::now();
-        revision = objects::revision(
+        revision = objects::resource_version(
             &writer
                 .call("PUT", &path, collection.object(0, &revision))
                 .await?,

@@ -50,12 +50,12 @@ impl Databases {
     }
 
     fn wait<T>(&self, what: &str, condition: impl Fn() -> Result<T>) -> Result<T> {
-        let paced = || condition().inspect_err(|_| std::thread::park_timeout(POLL_INTERVAL));
+        let throttled = || condition().inspect_err(|_| std::thread::park_timeout(POLL_INTERVAL));
         let state = || {
             self.kubectl(&["get", "pods,pvc,events", "-o", "wide"])
                 .unwrap_or_default()
         };
-        wait::until(what, DEADLINE, paced).with_context(state)
+        wait::until(what, DEADLINE, throttled).with_context(state)
     }
 
     fn wait_for_output(&self, line: &str, expected: &str) -> Result<()> {
@@ -97,7 +97,7 @@ impl Databases {
 
     /// Writes to both databases, causes a fault while PostgreSQL still commits, and checks all writes so far. Returns whether PostgreSQL
     /// was restarted.
-    fn survive(
+    fn write_during_fault(
         &mut self,
         name: &'static str,
         fault: impl Fn(&Databases) -> Result<()>,
@@ -123,19 +123,20 @@ impl Databases {
             .map_while(Result::ok)
             .filter_map(|line| line.parse::<usize>().ok());
         let before = rows.nth(ROWS_BEFORE_FAULT - 1);
-        let caused = before
+        let fault_result = before
             .context("PostgreSQL accepts no writes")
             .and_then(|_| fault(self));
         writer.kill()?;
         writer.wait()?;
-        caused.with_context(|| name)?;
+        fault_result.with_context(|| name)?;
         self.acknowledged
             .push((name, rows.last().unwrap_or(0).max(ROWS_BEFORE_FAULT)));
-        self.check().with_context(|| format!("after {name}"))?;
+        self.check_acknowledged_writes()
+            .with_context(|| format!("after {name}"))?;
         Ok(self.sql("select pg_postmaster_start_time()")? != started)
     }
 
-    fn check(&self) -> Result<()> {
+    fn check_acknowledged_writes(&self) -> Result<()> {
         for (name, last) in &self.acknowledged {
             let count = self.sql(&format!(
                 "select count(*) from writes where fault = '{name}' and n <= {last}"
@@ -202,7 +203,7 @@ impl Databases {
             .map(drop)
     }
 
-    fn expand(&self) -> Result<()> {
+    fn expand_volumes(&self) -> Result<()> {
         let patch = r#"{"spec": {"resources": {"requests": {"storage": "2Gi"}}}}"#;
         for pod in ZOOKEEPERS.iter().chain(&["postgresql-0"]) {
             self.kubectl(&["patch", "pvc", &format!("data-{pod}"), "-p", patch])?;
@@ -214,7 +215,7 @@ impl Databases {
     }
 
     /// No volume, directory or mount outlives the namespace.
-    fn remove(&self) -> Result<()> {
+    fn delete_namespace(&self) -> Result<()> {
         self.kubectl(&["delete", "namespace", "databases", "--wait=false"])?;
         self.wait_for_output("get pv,pvc,pods -o name", "")?;
         let left = r#"cd /var/lib/kontiki/kubelet && find local-volumes pods -mindepth 1 -maxdepth 1 && ! grep -F " $(pwd -P)/pods/" /proc/mounts"#;
@@ -255,7 +256,7 @@ fn descendants(root: u32) -> Vec<u32> {
 fn postgresql_and_zookeeper_keep_their_data() -> Result<()> {
     let postgresql = process::run(IMAGE_SCRIPT, &["postgresql"])?;
     let zookeeper = process::run(IMAGE_SCRIPT, &["zookeeper"])?;
-    let lab = TestLab::up(1, &["--workers", "3"])?;
+    let lab = TestLab::start(1, &["--workers", "3"])?;
     let imports = NODES[1..].iter().map(|worker| (*worker, &zookeeper));
     for (worker, image) in imports.chain([("worker-1", &postgresql)]) {
         lab.run(
@@ -271,14 +272,14 @@ fn postgresql_and_zookeeper_keep_their_data() -> Result<()> {
         d.kubectl(&["apply", "-f", MANIFEST])
     })?;
     d.sql("create table if not exists writes (fault text, n int, primary key (fault, n))")?;
-    ensure!(d.survive("sigkill", Databases::kill_all_processes)?);
-    ensure!(d.survive("outage", |d| d.cut_power(&NODES))?);
-    ensure!(d.survive("reboot", |d| d.cut_power(&["worker-1"]))?);
-    ensure!(d.survive("drain", Databases::drain)?);
+    ensure!(d.write_during_fault("sigkill", Databases::kill_all_processes)?);
+    ensure!(d.write_during_fault("outage", |d| d.cut_power(&NODES))?);
+    ensure!(d.write_during_fault("reboot", |d| d.cut_power(&["worker-1"]))?);
+    ensure!(d.write_during_fault("drain", Databases::drain)?);
     ensure!(
-        !d.survive("expansion", Databases::expand)?,
+        !d.write_during_fault("expansion", Databases::expand_volumes)?,
         "the expansion has restarted PostgreSQL"
     );
     d.wait_ready()?;
-    d.remove()
+    d.delete_namespace()
 }

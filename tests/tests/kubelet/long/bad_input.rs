@@ -7,10 +7,12 @@ use kontiki_api::object::text;
 use kontiki_tests::wait::until;
 use serde_json::{Map, Value, json};
 
-use crate::{IMAGE, TestNode, WAIT_MAX, is_ready, put_objects, web};
+use crate::{
+    IMAGE, KubeletFixture, WAIT_TIMEOUT, is_ready, put_web_config_and_secret, web_pod_spec,
+};
 
 /// The spec of a pod that runs a script once, with the volume `v` at `/v`.
-fn once(script: &str, mut volume: Value) -> Value {
+fn one_shot_spec(script: &str, mut volume: Value) -> Value {
     volume["name"] = "v".into();
     let container = json!({
         "name": "c", "command": ["sh", "-c", script], "terminationMessagePolicy": "FallbackToLogsOnError",
@@ -20,27 +22,27 @@ fn once(script: &str, mut volume: Value) -> Value {
 }
 
 /// Waits until a field of the status of a pod's container contains a text.
-fn wait_for(node: &TestNode, pod: &str, field: &[&str], expected: &str) -> Result<()> {
+fn wait_for(node: &KubeletFixture, pod: &str, field: &[&str], expected: &str) -> Result<()> {
     let has_text = |p: &Value| text(&p["status"]["containerStatuses"][0], field).contains(expected);
-    node.wait(pod, expected, has_text).map(drop)
+    node.wait_for_pod(pod, expected, has_text).map(drop)
 }
 
-fn put_pods(node: &TestNode) {
+fn put_bad_pods(node: &KubeletFixture) {
     let scratch = || json!({"emptyDir": {}});
-    let mut missing = once("", scratch());
+    let mut missing = one_shot_spec("", scratch());
     missing["containers"][0]["command"] = json!(["/no/such/program"]);
     node.put_pod("no-program", &missing);
 
-    let mut greedy = once("a=x; while test 1; do a=$a$a; done", scratch());
+    let mut greedy = one_shot_spec("a=x; while test 1; do a=$a$a; done", scratch());
     greedy["restartPolicy"] = "Always".into();
     greedy["containers"][0]["resources"] = json!({"limits": {"memory": "32Mi"}});
     node.put_pod("out-of-memory", &greedy);
 
     // The loop has an end, in case the limit of processes fails.
     let forks = "for i in $(busybox seq 1000); do sleep 1000 & done";
-    node.put_pod("fork-bomb", &once(forks, scratch()));
+    node.put_pod("fork-bomb", &one_shot_spec(forks, scratch()));
 
-    let mut escape = once("cat /v/passwd", scratch());
+    let mut escape = one_shot_spec("cat /v/passwd", scratch());
     let link = json!({"name": "link", "image": IMAGE, "imagePullPolicy": "Never", "command": ["busybox", "ln", "-s", "/etc", "/v/out"],
         "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
     escape["initContainers"] = json!([link]);
@@ -58,25 +60,43 @@ fn put_pods(node: &TestNode) {
     let count = "set -- /v/*; echo $# files >/dev/termination-log";
     node.put_pod(
         "many-files",
-        &once(count, json!({"configMap": {"name": "large"}})),
+        &one_shot_spec(count, json!({"configMap": {"name": "large"}})),
     );
 
-    let gone = json!({"path": node.dir.path().join("gone"), "type": "Directory"});
-    node.put_pod("no-volume", &once("", json!({"hostPath": gone})));
+    let missing_dir = json!({"path": node.dir.path().join("gone"), "type": "Directory"});
+    node.put_pod(
+        "no-volume",
+        &one_shot_spec("", json!({"hostPath": missing_dir})),
+    );
 }
 
 #[test]
-fn the_status_of_a_bad_pod_names_the_cause_and_its_neighbour_runs_on() -> Result<()> {
-    let node = TestNode::start()?;
-    put_objects(&node);
+fn the_status_of_a_bad_pod_names_the_cause_and_another_pod_keeps_running() -> Result<()> {
+    let node = KubeletFixture::start()?;
+    put_web_config_and_secret(&node);
     let kubelet = node.start_kubelet()?;
-    node.put_pod("web", &web());
-    node.wait("web", "became ready", is_ready)?;
-    put_pods(&node);
-    let ended = |field| ["state", "terminated", field];
-    wait_for(&node, "no-program", &ended("reason"), "StartError")?;
-    wait_for(&node, "fork-bomb", &ended("message"), "can't fork")?;
-    wait_for(&node, "many-files", &ended("message"), "10000 files")?;
+    node.put_pod("web", &web_pod_spec());
+    node.wait_for_pod("web", "became ready", is_ready)?;
+    put_bad_pods(&node);
+    let terminated_field = |field| ["state", "terminated", field];
+    wait_for(
+        &node,
+        "no-program",
+        &terminated_field("reason"),
+        "StartError",
+    )?;
+    wait_for(
+        &node,
+        "fork-bomb",
+        &terminated_field("message"),
+        "can't fork",
+    )?;
+    wait_for(
+        &node,
+        "many-files",
+        &terminated_field("message"),
+        "10000 files",
+    )?;
     wait_for(
         &node,
         "symlink",
@@ -95,24 +115,24 @@ fn the_status_of_a_bad_pod_names_the_cause_and_its_neighbour_runs_on() -> Result
         &["state", "waiting", "reason"],
         "CrashLoopBackOff",
     )?;
-    until("the missing volume is reported", WAIT_MAX, || {
+    until("the missing volume is reported", WAIT_TIMEOUT, || {
         let is_report =
             |e: &Value| e["involvedObject"]["name"] == "no-volume" && e["reason"] == "FailedMount";
         ensure!(node.api.objects(known::events()).iter().any(is_report));
         Ok(())
     })?;
-    let web = node.wait("web", "is ready", is_ready)?;
+    let web = node.wait_for_pod("web", "is ready", is_ready)?;
     ensure!(
         web["status"]["containerStatuses"][0]["restartCount"] == 0,
         "{web:#}"
     );
     for pod in node.api.objects(known::pods()) {
         let name = text(&pod, &["metadata", "name"]);
-        node.delete(name, 1)?;
-        node.wait_gone(name)?;
+        node.delete_pod(name, 1)?;
+        node.wait_for_pod_removal(name)?;
     }
     let pods_dir = node.dir.path().join("kubelet/pods");
-    until("the directories are removed", WAIT_MAX, || {
+    until("the directories are removed", WAIT_TIMEOUT, || {
         ensure!(std::fs::read_dir(&pods_dir)?.next().is_none());
         Ok(())
     })?;

@@ -46,7 +46,7 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
     };
     let failed = upgrade(&node, &broken).expect_err("the image has no root file system");
     assert!(failed.to_string().contains("has rolled back"), "{failed}");
-    node.wait_until_ready_again()?;
+    node.wait_for_reboot_and_ready()?;
     let image_dir = node.image.uki.parent().unwrap_or(&node.image.uki);
     let output = upgrade(&node, image_dir)?;
     assert!(output.contains("ready with"), "{output}");
@@ -55,14 +55,14 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
             .contains("slot     root-b\n")
     );
     assert!(node.has_kernel_argument("audit=0")?);
-    node.wait_until_ready_again()?;
+    node.wait_for_reboot_and_ready()?;
 
     // A reset removes the cluster's state, and keeps the version and the machine config.
     let namespace = ["get", "--raw", "/api/v1/namespaces/kube-system"];
     let before = node.configs.run(&node.kubeconfig, &namespace)?;
     node.machine_command(&["reset"])?;
     node.bootstrap()?;
-    node.wait_until_ready_again()?;
+    node.wait_for_reboot_and_ready()?;
     assert_ne!(node.configs.run(&node.kubeconfig, &namespace)?, before);
     assert!(
         node.machine_command(&["status"])?
@@ -75,8 +75,8 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
 /// Three masters and two workers boot the image with nothing but their machine configs.
 #[test]
 fn services_survive_the_loss_of_a_master_and_a_worker() -> Result<()> {
-    let kontiki = kontiki_vm::program("kontiki")?;
-    let image = node_vm::image(&kontiki)?;
+    let kontiki = kontiki_vm::find_program("kontiki")?;
+    let image = node_vm::build_test_image(&kontiki)?;
     let endpoints = [
         "--endpoint",
         "192.0.2.1:6443",
@@ -92,9 +92,12 @@ fn services_survive_the_loss_of_a_master_and_a_worker() -> Result<()> {
         let fields = format!(
             "node: {{name: {name}}}\ndisks: {{state: /dev/vdb}}\nnetwork: {{links: [{{addresses: [192.0.2.{number}/24], name: eth0}}]}}"
         );
-        let machine = lan.node(number, &configs.config(config, &fields)?)?;
+        let machine = lan.create_vm(number, &configs.machine_config(config, &fields)?)?;
         if config == "worker.yaml" {
-            machine.preload(&[(Path::new(sample.trim()), "lib/kontiki/images/sample.tar")])?;
+            machine.preload_state_disk(&[(
+                Path::new(sample.trim()),
+                "lib/kontiki/images/sample.tar",
+            )])?;
         }
         Ok(machine)
     };
@@ -105,9 +108,9 @@ fn services_survive_the_loss_of_a_master_and_a_worker() -> Result<()> {
         machine(2, MASTERS[1], "master.yaml")?,
         machine(3, MASTERS[2], "master.yaml")?,
     ];
-    let mut running: Vec<QemuProcess> = masters.iter().map(start).collect::<Result<_>>()?;
+    let mut master_vms: Vec<QemuProcess> = masters.iter().map(start).collect::<Result<_>>()?;
     let kubeconfig = configs.kubeconfig();
-    let bootstrap = configs.bootstrap("192.0.2.1");
+    let bootstrap = configs.bootstrap_args("192.0.2.1");
     let bootstrap = [
         &bootstrap.each_ref().map(String::as_str)[..],
         &["--kubeconfig", &kubeconfig],
@@ -117,39 +120,41 @@ fn services_survive_the_loss_of_a_master_and_a_worker() -> Result<()> {
         machine(11, WORKERS[0].name, "worker.yaml")?,
         machine(12, WORKERS[1].name, "worker.yaml")?,
     ];
-    let mut working: Vec<QemuProcess> = workers.iter().map(start).collect::<Result<_>>()?;
-    for machine in &mut working {
+    let mut worker_vms: Vec<QemuProcess> = workers.iter().map(start).collect::<Result<_>>()?;
+    for machine in &mut worker_vms {
         node_vm::wait_until_ready(machine, print_line)?;
     }
 
-    let until = |arguments: &[&str], is_wanted: &dyn Fn(&str) -> bool| {
+    let kontiki_until = |arguments: &[&str], is_wanted: &dyn Fn(&str) -> bool| {
         let arguments = [arguments, &["--kubeconfig", &kubeconfig]].concat();
         lan.run_until(CLUSTER_TIMEOUT, &kontiki, &arguments, is_wanted)
     };
     let healthy = |count: usize| move |text: &str| text.matches(" healthy").count() == count;
-    until(&["members"], &healthy(3))?;
+    kontiki_until(&["members"], &healthy(3))?;
     let services = Services::create(&lan, &kubeconfig)?;
     services.start_pods(WORKERS[0])?;
     services.start_pods(WORKERS[1])?;
     services.wait_for_endpoints(&WORKERS[..2])?;
     // The proxy selects IPVS, because the image's kernel has it.
-    until(&["get", "--raw", "/api/v1/nodes/worker-1"], &|node| {
+    kontiki_until(&["get", "--raw", "/api/v1/nodes/worker-1"], &|node| {
         node.contains(r#""kontiki.dev/proxy-mode":"ipvs""#)
     })?;
-    let status = until(&["machine", "status", "--nodes", "192.0.2.11"], &|_| true)?;
+    let status = kontiki_until(&["machine", "status", "--nodes", "192.0.2.11"], &|_| true)?;
     assert!(status.contains("health   ready\n"), "{status}");
 
     // A master and a worker fail without a shutdown.
-    drop(running.remove(0));
-    drop(working.pop());
+    drop(master_vms.remove(0));
+    drop(worker_vms.pop());
     let other = configs.kubeconfig_for("192.0.2.2:6443")?;
-    services.through(&other).wait_for_endpoints(&WORKERS[..1])?;
+    services
+        .with_kubeconfig(&other)
+        .wait_for_endpoints(&WORKERS[..1])?;
     let members = ["members", "--kubeconfig", &other];
     lan.run_until(CLUSTER_TIMEOUT, &kontiki, &members, |t| {
         t.matches(" healthy").count() == 2
     })?;
-    running.push(start(&masters[0])?);
-    until(&["members"], &healthy(3))?;
+    master_vms.push(start(&masters[0])?);
+    kontiki_until(&["members"], &healthy(3))?;
 
     // The worker does not return, and a new one replaces it.
     let delete = [
@@ -162,8 +167,8 @@ fn services_survive_the_loss_of_a_master_and_a_worker() -> Result<()> {
     ];
     lan.run_until(CLUSTER_TIMEOUT, Path::new("kubectl"), &delete, |_| true)?;
     let new = machine(13, WORKERS[2].name, "worker.yaml")?;
-    let mut replacing = start(&new)?;
-    node_vm::wait_until_ready(&mut replacing, print_line)?;
+    let mut replacement_vm = start(&new)?;
+    node_vm::wait_until_ready(&mut replacement_vm, print_line)?;
     services.start_pods(WORKERS[2])?;
     services.wait_for_endpoints(&[WORKERS[0], WORKERS[2]])
 }

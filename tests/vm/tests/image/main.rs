@@ -30,8 +30,8 @@ impl SingleNode {
     /// Boots the machine and waits until its node is ready. With extra kernel arguments, the
     /// machine first reboots to apply them.
     fn start(kernel_arguments: &str) -> Result<SingleNode> {
-        let kontiki = kontiki_vm::program("kontiki")?;
-        let image = node_vm::image(&kontiki)?;
+        let kontiki = kontiki_vm::find_program("kontiki")?;
+        let image = node_vm::build_test_image(&kontiki)?;
         let arguments = ["--endpoint", "10.0.2.15:6443", "--pods-on-masters"];
         let configs = ClusterConfigs::new(&kontiki, &arguments)?;
         let config = machine_config(&configs, kernel_arguments)?;
@@ -57,7 +57,7 @@ impl SingleNode {
     /// Bootstraps the cluster.
     fn bootstrap(&self) -> Result<()> {
         let node = format!("127.0.0.1:{}", self.machine_api_port);
-        let arguments = self.configs.bootstrap(&node);
+        let arguments = self.configs.bootstrap_args(&node);
         let arguments = arguments.each_ref().map(String::as_str);
         let bootstrap = || self.configs.run(&self.kubeconfig, &arguments);
         node_vm::retry_until(CLUSTER_TIMEOUT, bootstrap, |_| true).map(drop)
@@ -76,8 +76,8 @@ impl SingleNode {
     }
 
     /// Waits until the machine has rebooted and its node is ready.
-    fn wait_until_ready_again(&mut self) -> Result<()> {
-        node_vm::wait_until_ready_again(&mut self.machine, print_line)
+    fn wait_for_reboot_and_ready(&mut self) -> Result<()> {
+        node_vm::wait_for_reboot_and_ready(&mut self.machine, print_line)
     }
 
     fn shut_down(mut self) -> Result<()> {
@@ -89,7 +89,7 @@ impl SingleNode {
 
 fn machine_config(configs: &ClusterConfigs, kernel_arguments: &str) -> Result<String> {
     let fields = format!("node: {{name: raft-1}}\nkernel: {{arguments: [{kernel_arguments}]}}");
-    configs.config("master.yaml", &fields)
+    configs.machine_config("master.yaml", &fields)
 }
 
 /// UEFI firmware boots the disk; the machine config and the machine API then control the machine.
@@ -112,7 +112,7 @@ fn a_machine_boots_from_its_disk_and_is_managed_through_the_machine_api() -> Res
     std::fs::write(&path, machine_config(&node.configs, "init_on_alloc=0")?)?;
     let changes = node.machine_command(&["apply", "--filename", &path.to_string_lossy()])?;
     assert!(changes.contains("has to reboot"), "{changes}");
-    node.wait_until_ready_again()?;
+    node.wait_for_reboot_and_ready()?;
     assert!(node.has_kernel_argument("init_on_alloc=0")?);
     node.shut_down()
 }

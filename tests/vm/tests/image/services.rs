@@ -34,7 +34,7 @@ pub(crate) struct Services<'a> {
 impl<'a> Services<'a> {
     /// Creates the Services without pods.
     pub(crate) fn create(lan: &'a Lan, kubeconfig: &str) -> Result<Services<'a>> {
-        lan.serve(EXTERNAL_ENDPOINT, 8080, "elsewhere");
+        lan.serve_http(EXTERNAL_ENDPOINT, 8080, "elsewhere");
         let services = Services {
             lan,
             kubeconfig: kubeconfig.to_owned(),
@@ -44,7 +44,7 @@ impl<'a> Services<'a> {
     }
 
     /// The same Services, accessed through another master.
-    pub(crate) fn through(&self, kubeconfig: &str) -> Services<'a> {
+    pub(crate) fn with_kubeconfig(&self, kubeconfig: &str) -> Services<'a> {
         Services {
             lan: self.lan,
             kubeconfig: kubeconfig.to_owned(),
@@ -67,11 +67,11 @@ impl<'a> Services<'a> {
                 "apiVersion: v1\nkind: Pod\nmetadata: {{name: {name}-{worker}, labels: {{app: {name}}}}}\nspec:\n  nodeName: {worker}\n{more}  containers:\n  - {{name: main, image: 'nginx:stable', command: [sh, -c, '{command}']}}\n"
             )
         };
-        let answer =
+        let serve_command =
             format!("echo {worker} >/tmp/index.html; exec busybox httpd -f -p 8080 -h /tmp");
         let host_network = "  hostNetwork: true\n  dnsPolicy: ClusterFirstWithHostNet\n";
         let pods = [
-            pod("web", "", &answer),
+            pod("web", "", &serve_command),
             pod("node", host_network, "exec sleep 100000"),
         ];
         let file = tempfile::NamedTempFile::new()?;
@@ -107,7 +107,11 @@ impl<'a> Services<'a> {
                 Path::new("ip"),
                 &["route", "replace", EXTERNAL_IP, "via", address],
             )?;
-            self.call(Path::new("sh"), &["-c", &call_script(&outside)], &ready)?;
+            self.run_until_responses_match(
+                Path::new("sh"),
+                &["-c", &call_script(&outside)],
+                &ready,
+            )?;
             for from in ["web", "node"] {
                 let pod = format!("{from}-{name}");
                 let script = call_script(&inside);
@@ -121,13 +125,18 @@ impl<'a> Services<'a> {
                     "-c",
                     &script,
                 ];
-                self.call(Path::new("kubectl"), &exec, &all)?;
+                self.run_until_responses_match(Path::new("kubectl"), &exec, &all)?;
             }
         }
         Ok(())
     }
 
-    fn call(&self, program: &Path, arguments: &[&str], wanted: &BTreeSet<&str>) -> Result<()> {
+    fn run_until_responses_match(
+        &self,
+        program: &Path,
+        arguments: &[&str],
+        wanted: &BTreeSet<&str>,
+    ) -> Result<()> {
         let is_wanted = |output: &str| output.lines().collect::<BTreeSet<_>>() == *wanted;
         self.lan
             .run_until(CLUSTER_TIMEOUT, program, arguments, is_wanted)

@@ -1,9 +1,9 @@
 //! Validates the string formats `date`, `date-time` and `duration` of custom resources.
 
-use super::is_shaped;
+use super::matches_shape;
 
 pub(super) fn is_date(text: &str) -> bool {
-    if !is_shaped(text, "dddd-dd-dd") || text.contains(' ') {
+    if !matches_shape(text, "dddd-dd-dd") || text.contains(' ') {
         return false;
     }
     let number = |range: std::ops::Range<usize>| text[range].parse::<u32>().unwrap_or(0);
@@ -27,13 +27,13 @@ pub(super) fn is_date_time(text: &str) -> bool {
     let Some((clock, rest)) = time.split_at_checked(8) else {
         return false;
     };
-    let is_clock = is_shaped(clock, "dd:dd:dd")
+    let is_clock = matches_shape(clock, "dd:dd:dd")
         && clock[..2] <= *"23"
         && clock[3..5] <= *"59"
         && clock[6..] <= *"59";
     let is_zone = |zone: &str| {
         let offset = zone.strip_prefix(['+', '-']);
-        matches!(zone, "Z" | "z") || offset.is_some_and(|o| is_shaped(o, "dd:dd"))
+        matches!(zone, "Z" | "z") || offset.is_some_and(|o| matches_shape(o, "dd:dd"))
     };
     let without_fraction = || {
         let mut chars = rest.chars();

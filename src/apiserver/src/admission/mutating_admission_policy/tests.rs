@@ -21,7 +21,7 @@ fn policy(spec: &Value) -> Value {
     policy
 }
 
-fn apply(expression: &str) -> Value {
+fn apply_configuration(expression: &str) -> Value {
     json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}})
 }
 
@@ -44,15 +44,15 @@ fn admit(spec: &Value, objects: &dyn ObjectReader) -> Result<Value, ApiError> {
     testing::admit(&plugin, objects, known::pods(), pod)
 }
 
-fn admitted(mutations: &Value) -> Result<Value, ApiError> {
-    let objects = testing::objects(Vec::new());
+fn admit_with_mutations(mutations: &Value) -> Result<Value, ApiError> {
+    let objects = testing::fake_reader(Vec::new());
     admit(&json!({"mutations": mutations}), &objects)
 }
 
 #[test]
-fn mutations_follow_one_another() {
-    let pod = admitted(&json!([
-        apply(
+fn mutations_are_applied_in_order() {
+    let pod = admit_with_mutations(&json!([
+        apply_configuration(
             "Object{spec: Object.spec{containers: [Object.spec.containers{name: 'proxy', image: 'p'}]}}"
         ),
         json_patch(
@@ -71,21 +71,21 @@ fn mutations_follow_one_another() {
 }
 
 #[test]
-fn parameters_and_conditions_decide() {
+fn mutations_use_parameters_and_respect_match_conditions() {
     let labels = json!({"metadata": {"name": "labels"}, "data": {"team": "blue"}});
-    let objects = testing::objects(vec![("", "configmaps", "ns", labels)]);
+    let objects = testing::fake_reader(vec![("", "configmaps", "ns", labels)]);
     let mut spec = json!({
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "matchConditions": [{"name": "c", "expression": "object.metadata.name == 'x'"}],
         "variables": [{"name": "team", "expression": "params.data.team"}],
-        "mutations": [apply("Object{metadata: Object.metadata{labels: {'team': variables.team}}}")],
+        "mutations": [apply_configuration("Object{metadata: Object.metadata{labels: {'team': variables.team}}}")],
     });
     let pod = admit(&spec, &objects).expect("admitted");
     assert_eq!(pod["metadata"]["labels"], json!({"a": "1", "team": "blue"}));
     spec["matchConditions"][0]["expression"] = "object.metadata.name == 'y'".into();
     let pod = admit(&spec, &objects).expect("admitted");
     assert_eq!(pod["metadata"]["labels"], json!({"a": "1"}));
-    let missing = admit(&spec, &testing::objects(Vec::new())).expect_err("refused");
+    let missing = admit(&spec, &testing::fake_reader(Vec::new())).expect_err("refused");
     assert_eq!((missing.0.code, missing.0.reason), (403, Reason::Forbidden));
     assert_eq!(
         missing.0.message,
@@ -95,26 +95,26 @@ fn parameters_and_conditions_decide() {
 
 #[test]
 fn failures_refuse_the_request_or_are_ignored() {
-    let atomic = apply(
+    let atomic = apply_configuration(
         "Object{spec: Object.spec{containers: [Object.spec.containers{name: 'c', args: ['x']}]}}",
     );
-    let error = admitted(&json!([atomic])).expect_err("refused");
+    let error = admit_with_mutations(&json!([atomic])).expect_err("refused");
     assert_eq!((error.0.code, error.0.reason), (403, Reason::Invalid));
     let message = "policy 'p' with binding 'b' denied request: error applying patch: invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: .spec.containers[0].args";
     assert_eq!(error.0.message, message);
     assert_eq!(error.0.causes[0].message, message);
 
     let wrong = json_patch("[JSONPatch{op: 'remove', path: '/spec/nope'}]");
-    let label = apply("Object{metadata: Object.metadata{labels: {'b': '2'}}}");
-    let objects = testing::objects(Vec::new());
+    let label = apply_configuration("Object{metadata: Object.metadata{labels: {'b': '2'}}}");
+    let objects = testing::fake_reader(Vec::new());
     let spec = json!({"failurePolicy": "Ignore", "mutations": [wrong, label]});
     let pod = admit(&spec, &objects).expect("admitted");
     assert_eq!(pod["metadata"]["labels"], json!({"a": "1", "b": "2"}));
 }
 
 #[test]
-fn policies_are_evaluated_again_if_they_ask_for_it() {
-    let count = apply(
+fn policies_are_reinvoked_only_with_if_needed() {
+    let count = apply_configuration(
         "Object{spec: Object.spec{priority: (has(object.spec.priority) ? object.spec.priority : 0) + 1}}",
     );
     for (reinvocation, priority) in [("Never", 1), ("IfNeeded", 2)] {
@@ -123,11 +123,11 @@ fn policies_are_evaluated_again_if_they_ask_for_it() {
         let plugin = MutatingAdmissionPolicy {
             policies: AdmissionPolicies::mutating(vec![policy], &[binding]),
         };
-        let objects = testing::objects(Vec::new());
+        let objects = testing::fake_reader(Vec::new());
         let mut cx = testing::context(&objects);
         let (options, user) = (WriteOptions::default(), UserInfo::default());
         let pod = json!({"metadata": {"name": "x"}, "spec": {}});
-        let mut request = testing::create(known::pods(), pod, &options, &user);
+        let mut request = testing::create_request(known::pods(), pod, &options, &user);
         for _ in 0..2 {
             let admitted = plugin.admit(&mut request, &mut cx);
             let admitted = futures::FutureExt::now_or_never(admitted);

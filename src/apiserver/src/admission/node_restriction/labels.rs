@@ -7,7 +7,7 @@ use kontiki_api::object::get;
 use serde_json::Value;
 
 /// The changed labels that a kubelet may not set, sorted.
-pub(super) fn forbidden<'a>(new: &'a Value, old: &'a Value) -> Vec<&'a str> {
+pub(super) fn forbidden_changes<'a>(new: &'a Value, old: &'a Value) -> Vec<&'a str> {
     let labels = |o: &'a Value| get(o, &["metadata", "labels"]).and_then(Value::as_object);
     let (new, old) = (labels(new), labels(old));
     let keys: BTreeSet<&str> = new
@@ -32,10 +32,10 @@ mod tests {
     fn unchanged_labels_are_allowed() {
         let node = |labels: Value| json!({"metadata": {"labels": labels}});
         let old = node(json!({"node-role.kubernetes.io/worker": "", "k8s.io/a": "1"}));
-        assert_eq!(forbidden(&old, &old), [""; 0]);
+        assert_eq!(forbidden_changes(&old, &old), [""; 0]);
         let new = node(json!({"k8s.io/a": "2", "mine": "1"}));
         assert_eq!(
-            forbidden(&new, &old),
+            forbidden_changes(&new, &old),
             ["k8s.io/a", "node-role.kubernetes.io/worker"]
         );
     }

@@ -31,11 +31,13 @@ fn objects() -> FakeObjectReader {
 }
 
 /// A write by the kubelet of node n1 to `resource[.group][/subresource] [namespace/]name`.
-fn write(at: &str, new: Option<&Value>, old: Option<&Value>) -> Result<(), String> {
-    let (resource, place) = at.split_once(' ').expect("a resource and a name");
+fn admit_as_kubelet(target: &str, new: Option<&Value>, old: Option<&Value>) -> Result<(), String> {
+    let (resource, namespaced_name) = target.split_once(' ').expect("a resource and a name");
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
-    let (namespace, name) = place.split_once('/').unwrap_or(("", place));
+    let (namespace, name) = namespaced_name
+        .split_once('/')
+        .unwrap_or(("", namespaced_name));
     let user = UserInfo {
         name: "system:node:n1".into(),
         groups: vec!["system:nodes".into()],
@@ -68,9 +70,9 @@ fn write(at: &str, new: Option<&Value>, old: Option<&Value>) -> Result<(), Strin
 }
 
 #[track_caller]
-fn refused(at: &str, new: Option<&Value>, old: Option<&Value>, why: &str) {
-    let e = write(at, new, old).expect_err(at);
-    assert!(e.contains(why), "{at}: {e}");
+fn assert_refused(target: &str, new: Option<&Value>, old: Option<&Value>, why: &str) {
+    let e = admit_as_kubelet(target, new, old).expect_err(target);
+    assert!(e.contains(why), "{target}: {e}");
 }
 
 #[test]
@@ -80,15 +82,15 @@ fn a_kubelet_changes_its_node_but_neither_taints_nor_restricted_labels() {
     new["metadata"]["labels"]["kubernetes.io/hostname"] = "n1".into();
     new["metadata"]["annotations"] = json!({"a": "b"});
     new["spec"]["unschedulable"] = true.into();
-    assert_eq!(write("nodes n1", Some(&new), Some(&old)), Ok(()));
-    assert_eq!(write("nodes n1", None, Some(&old)), Ok(()));
-    refused(
+    assert_eq!(admit_as_kubelet("nodes n1", Some(&new), Some(&old)), Ok(()));
+    assert_eq!(admit_as_kubelet("nodes n1", None, Some(&old)), Ok(()));
+    assert_refused(
         "nodes n2",
         Some(&new),
         Some(&old),
         "node \"n1\" is not allowed to modify node \"n2\"",
     );
-    refused(
+    assert_refused(
         "nodes n2",
         None,
         Some(&old),
@@ -96,26 +98,26 @@ fn a_kubelet_changes_its_node_but_neither_taints_nor_restricted_labels() {
     );
     let mut untainted = new.clone();
     untainted["spec"]["taints"] = Value::Null;
-    refused(
+    assert_refused(
         "nodes n1",
         Some(&untainted),
         Some(&old),
         "is not allowed to modify taints",
     );
-    refused(
+    assert_refused(
         "nodes/status n1",
         Some(&untainted),
         Some(&old),
         "is not allowed to modify taints",
     );
     new["metadata"]["labels"]["node-restriction.kubernetes.io/safe"] = "1".into();
-    refused(
+    assert_refused(
         "nodes n1",
         Some(&new),
         Some(&old),
         "modify labels: node-restriction.kubernetes.io/safe",
     );
-    refused(
+    assert_refused(
         "nodes n1",
         Some(&new),
         None,
@@ -130,41 +132,41 @@ fn a_kubelet_updates_the_status_of_its_pods() {
     let mut running = own.clone();
     running["status"]["phase"] = "Running".into();
     assert_eq!(
-        write("pods/status a/p1", Some(&running), Some(&own)),
+        admit_as_kubelet("pods/status a/p1", Some(&running), Some(&own)),
         Ok(())
     );
-    refused(
+    assert_refused(
         "pods/status a/p2",
         Some(&running),
         Some(&other),
         "for pods with spec.nodeName set to itself",
     );
     running["metadata"]["labels"] = json!({"app": "bank"});
-    refused(
+    assert_refused(
         "pods/status a/p1",
         Some(&running),
         Some(&own),
         "cannot update labels through pod status",
     );
-    assert_eq!(write("pods a/p1", None, Some(&own)), Ok(()));
-    refused("pods a/p2", None, Some(&other), "can only delete pods");
+    assert_eq!(admit_as_kubelet("pods a/p1", None, Some(&own)), Ok(()));
+    assert_refused("pods a/p2", None, Some(&other), "can only delete pods");
     assert_eq!(
-        write("pods/eviction a/p1", Some(&json!({})), Some(&own)),
+        admit_as_kubelet("pods/eviction a/p1", Some(&json!({})), Some(&own)),
         Ok(())
     );
-    refused(
+    assert_refused(
         "pods/eviction a/p2",
         Some(&json!({})),
         Some(&other),
         "can only evict pods",
     );
-    refused(
+    assert_refused(
         "pods a/p1",
         Some(&running),
         Some(&own),
         "unexpected operation",
     );
-    refused(
+    assert_refused(
         "pods/binding a/p1",
         Some(&json!({})),
         None,
@@ -177,46 +179,46 @@ fn mirror_pods_refer_to_no_objects() {
     let owner =
         json!({"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "u1", "controller": true});
     let pod = json!({"metadata": {"annotations": {MIRROR_POD_ANNOTATION: "x"}, "ownerReferences": [owner]}, "spec": {"nodeName": "n1"}});
-    assert_eq!(write("pods a/m", Some(&pod), None), Ok(()));
-    let without = |path: &str, value: Value, why: &str| {
+    assert_eq!(admit_as_kubelet("pods a/m", Some(&pod), None), Ok(()));
+    let assert_refused_with = |path: &str, value: Value, why: &str| {
         let mut pod = pod.clone();
         *pod.pointer_mut(path).expect("it is there") = value;
-        refused("pods a/m", Some(&pod), None, why);
+        assert_refused("pods a/m", Some(&pod), None, why);
     };
-    without(
+    assert_refused_with(
         "/metadata/annotations",
         json!({}),
         "can only create mirror pods",
     );
-    without("/spec/nodeName", "n2".into(), "spec.nodeName set to itself");
-    without(
+    assert_refused_with("/spec/nodeName", "n2".into(), "spec.nodeName set to itself");
+    assert_refused_with(
         "/metadata/ownerReferences",
         json!([]),
         "owner reference set to itself",
     );
-    without(
+    assert_refused_with(
         "/metadata/ownerReferences/0/name",
         "n2".into(),
         "owner reference set to itself",
     );
-    without(
+    assert_refused_with(
         "/metadata/ownerReferences/0/controller",
         false.into(),
         "controller owner reference",
     );
-    without(
+    assert_refused_with(
         "/metadata/ownerReferences/0/uid",
         "u2".into(),
         "UID mismatch",
     );
     let secret = json!({"nodeName": "n1", "volumes": [{"secret": {"secretName": "s"}}]});
-    without(
+    assert_refused_with(
         "/spec",
         secret,
         "can not create pods that reference secrets",
     );
     let token = json!({"nodeName": "n1", "volumes": [{"projected": {"sources": [{"serviceAccountToken": {}}]}}]});
-    without(
+    assert_refused_with(
         "/spec",
         token,
         "can not create pods that reference serviceaccounts",
@@ -228,7 +230,7 @@ fn tokens_are_bound_to_pods_of_the_node() {
     let request_token = |pod: &str, uid: &str, audiences: &[&str]| {
         let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": pod, "uid": uid});
         let request = json!({"spec": {"audiences": audiences, "boundObjectRef": bound}});
-        write("serviceaccounts/token a/robot", Some(&request), None)
+        admit_as_kubelet("serviceaccounts/token a/robot", Some(&request), None)
     };
     for audiences in [&[][..], &["vault"], &["store"]] {
         assert_eq!(
@@ -237,7 +239,7 @@ fn tokens_are_bound_to_pods_of_the_node() {
             "{audiences:?}"
         );
     }
-    for (asked, why) in [
+    for (result, why) in [
         (
             request_token("p2", "p2", &[]),
             "scheduled on a different node",
@@ -257,10 +259,10 @@ fn tokens_are_bound_to_pods_of_the_node() {
             "0 or 1 audiences",
         ),
     ] {
-        let e = asked.expect_err(why);
+        let e = result.expect_err(why);
         assert!(e.contains(why), "{e}");
     }
-    refused(
+    assert_refused(
         "serviceaccounts/token a/robot",
         Some(&json!({"spec": {}})),
         None,
@@ -271,7 +273,7 @@ fn tokens_are_bound_to_pods_of_the_node() {
 #[test]
 fn a_kubelet_writes_objects_of_its_own_name() {
     let any = json!({});
-    for (at, allowed) in [
+    for (target, allowed) in [
         ("leases.coordination.k8s.io kube-node-lease/n1", true),
         ("leases.coordination.k8s.io kube-node-lease/n2", false),
         ("leases.coordination.k8s.io kube-system/n1", false),
@@ -279,40 +281,44 @@ fn a_kubelet_writes_objects_of_its_own_name() {
         ("csinodes.storage.k8s.io n2", false),
         ("events a/x", true),
     ] {
-        assert_eq!(write(at, Some(&any), None).is_ok(), allowed, "{at}");
+        assert_eq!(
+            admit_as_kubelet(target, Some(&any), None).is_ok(),
+            allowed,
+            "{target}"
+        );
     }
     let slice = |node: &str| json!({"spec": {"nodeName": node}});
-    let at = "resourceslices.resource.k8s.io x";
-    assert_eq!(write(at, Some(&slice("n1")), None), Ok(()));
-    refused(
-        at,
+    let target = "resourceslices.resource.k8s.io x";
+    assert_eq!(admit_as_kubelet(target, Some(&slice("n1")), None), Ok(()));
+    assert_refused(
+        target,
         Some(&slice("n2")),
         None,
         "can only create ResourceSlice",
     );
-    refused(
-        at,
+    assert_refused(
+        target,
         None,
         Some(&slice("n2")),
         "can only delete ResourceSlice",
     );
     let claim = |phase: &str, size: &str| json!({"status": {"phase": phase, "capacity": {"storage": size}}});
-    let at = "persistentvolumeclaims/status a/c";
+    let target = "persistentvolumeclaims/status a/c";
     assert_eq!(
-        write(
-            at,
+        admit_as_kubelet(
+            target,
             Some(&claim("Bound", "2Gi")),
             Some(&claim("Bound", "1Gi"))
         ),
         Ok(())
     );
-    refused(
-        at,
+    assert_refused(
+        target,
         Some(&claim("Lost", "1Gi")),
         Some(&claim("Bound", "1Gi")),
         "other than status.quantity",
     );
-    refused(
+    assert_refused(
         "persistentvolumeclaims a/c",
         Some(&any),
         Some(&any),
@@ -325,12 +331,12 @@ fn a_kubelet_requests_certificates_for_itself() {
     use base64::Engine;
     let request_certificate = |name: &str, signer: &str| {
         let profile = kontiki_pki::Profile::client(name, "system:nodes");
-        let pem = kontiki_pki::rotation::request(&profile)
+        let pem = kontiki_pki::rotation::generate_request(&profile)
             .expect("a certificate request")
             .request_pem;
         let request = base64::engine::general_purpose::STANDARD.encode(pem);
         let new = json!({"spec": {"signerName": signer, "request": request}});
-        write(
+        admit_as_kubelet(
             "certificatesigningrequests.certificates.k8s.io c",
             Some(&new),
             None,

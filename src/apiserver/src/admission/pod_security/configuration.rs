@@ -5,7 +5,7 @@ use kontiki_api::{field, names};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::pod_security_standards::{Level, LevelVersion, NamespacePolicy, Version, label};
+use crate::pod_security_standards::{Level, LevelVersion, NamespacePolicy, Version, label_key};
 
 /// `PodSecurityConfiguration` of `pod-security.admission.config.k8s.io/v1`.
 #[derive(Clone, Debug, Default)]
@@ -71,7 +71,10 @@ impl PodSecurityConfiguration {
                 let path = field::Path::new("defaults").child(key);
                 field::Error::invalid(&path, value, why).to_string()
             };
-            let (level, version) = (or(level, "privileged"), or(version, "latest"));
+            let (level, version) = (
+                non_empty_or(level, "privileged"),
+                non_empty_or(version, "latest"),
+            );
             Ok(LevelVersion {
                 level: Level::parse(level).map_err(|why| refuse(key, level, why))?,
                 version: Version::parse(version)
@@ -127,7 +130,7 @@ impl PodSecurityConfiguration {
         let is_set = |mode: &str| {
             [mode.to_owned(), format!("{mode}-version")]
                 .iter()
-                .any(|m| labels.get(label(m)).is_some())
+                .any(|m| labels.get(label_key(m)).is_some())
         };
         let modes = [
             ("enforce", policy.enforce),
@@ -146,7 +149,7 @@ impl PodSecurityConfiguration {
     }
 }
 
-fn or<'a>(text: &'a str, default: &'a str) -> &'a str {
+fn non_empty_or<'a>(text: &'a str, default: &'a str) -> &'a str {
     if text.is_empty() { default } else { text }
 }
 

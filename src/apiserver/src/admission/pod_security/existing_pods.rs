@@ -7,7 +7,7 @@ use kontiki_api::ObjectReader;
 use kontiki_api::object::{is_true, list, name, text};
 use serde_json::Value;
 
-use super::parts;
+use super::metadata_and_spec;
 use crate::pod_security_standards::{LevelVersion, evaluate};
 
 /// The maximum number of pods that are checked.
@@ -25,25 +25,33 @@ pub(super) fn warnings(
     is_exempt: &dyn Fn(&Value) -> bool,
     deadline: Instant,
 ) -> Vec<String> {
-    let (mut firsts, mut others): (Vec<CheckedPod>, Vec<CheckedPod>) = Default::default();
+    let (mut prioritized, mut others): (Vec<CheckedPod>, Vec<CheckedPod>) = Default::default();
     let (mut controllers, mut exempt_count) = (HashSet::new(), 0);
-    let pod_count = objects.each_in_namespace_while("", "pods", namespace, &mut |pod| {
+    let pod_count = objects.for_each_in_namespace_while("", "pods", namespace, &mut |pod| {
         if is_exempt(pod) {
             exempt_count += 1;
             return true;
         }
         let is_first = controller(pod).is_none_or(|uid| controllers.insert(uid.to_owned()));
-        let group = if is_first { &mut firsts } else { &mut others };
+        let group = if is_first {
+            &mut prioritized
+        } else {
+            &mut others
+        };
         if group.len() < PODS_MAX {
-            let (metadata, spec) = parts(pod);
+            let (metadata, spec) = metadata_and_spec(pod);
             let violations = evaluate(enforce, metadata, spec);
             group.push(
                 (!violations.is_empty()).then(|| (violations.reasons(), name(pod).to_owned())),
             );
         }
-        firsts.len() < PODS_MAX && Instant::now() < deadline
+        prioritized.len() < PODS_MAX && Instant::now() < deadline
     });
-    let checked: Vec<CheckedPod> = firsts.into_iter().chain(others).take(PODS_MAX).collect();
+    let checked: Vec<CheckedPod> = prioritized
+        .into_iter()
+        .chain(others)
+        .take(PODS_MAX)
+        .collect();
     let mut out = Vec::new();
     if checked.len() < pod_count - exempt_count {
         out.push(format!(

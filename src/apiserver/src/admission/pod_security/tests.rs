@@ -22,7 +22,7 @@ struct Cluster {
 fn labels(modes: &[(&str, &str)]) -> Value {
     modes
         .iter()
-        .map(|(mode, value)| (label(mode), Value::from(*value)))
+        .map(|(mode, value)| (label_key(mode), Value::from(*value)))
         .collect()
 }
 
@@ -46,10 +46,10 @@ impl Cluster {
         let configuration = PodSecurityConfiguration::parse(configuration).expect("valid");
         let mut objects = vec![("", "namespaces", "", namespace(&self.labels))];
         objects.extend(self.pods.iter().map(|p| ("", "pods", "ns", p.clone())));
-        let objects: FakeObjectReader = testing::objects(objects);
+        let objects: FakeObjectReader = testing::fake_reader(objects);
         let (options, mut user) = (WriteOptions::default(), UserInfo::default());
         user.name = USER.into();
-        let mut request = testing::create(resource, object, &options, &user);
+        let mut request = testing::create_request(resource, object, &options, &user);
         if resource.plural == "namespaces" {
             request.name = "ns";
         }
@@ -63,9 +63,10 @@ impl Cluster {
             metrics: PodSecurityMetrics::new(&kontiki_base::Metrics::default()),
         };
         let refusal = testing::validate(&plugin, &request, &mut cx).err();
-        let notes = cx.effects.audit_annotations.into_iter();
-        let notes = notes.map(|(key, v)| format!("{}={v}", key.trim_start_matches(&label(""))));
-        (refusal, cx.effects.warnings, notes.collect())
+        let audit_annotations = cx.effects.audit_annotations.into_iter();
+        let audit_annotations = audit_annotations
+            .map(|(key, v)| format!("{}={v}", key.trim_start_matches(&label_key(""))));
+        (refusal, cx.effects.warnings, audit_annotations.collect())
     }
 }
 
@@ -78,25 +79,26 @@ fn pod(name: &str, on_host: bool) -> Value {
 #[test]
 fn each_mode_has_its_own_effect() {
     let bad = pod("x", true);
-    let (refusal, warnings, notes) =
+    let (refusal, warnings, audit_annotations) =
         Cluster::new(&[("enforce", "baseline")]).write(known::pods(), bad.clone(), None);
     let expected = format!(
         "pods \"x\" is forbidden: violates PodSecurity \"baseline:latest\": {HOST_NETWORK}"
     );
     assert_eq!(refusal, Some(expected));
     assert_eq!(
-        (warnings.len(), notes),
+        (warnings.len(), audit_annotations),
         (0, vec!["enforce-policy=baseline:latest".to_owned()])
     );
-    let would = format!("would violate PodSecurity \"baseline:latest\": {HOST_NETWORK}");
-    let advised = Cluster::new(&[("warn", "baseline"), ("audit", "baseline")]);
-    let (refusal, warnings, notes) = advised.write(known::pods(), bad.clone(), None);
-    assert_eq!((refusal, warnings), (None, vec![would.clone()]));
+    let violation = format!("would violate PodSecurity \"baseline:latest\": {HOST_NETWORK}");
+    let warn_and_audit = Cluster::new(&[("warn", "baseline"), ("audit", "baseline")]);
+    let (refusal, warnings, audit_annotations) =
+        warn_and_audit.write(known::pods(), bad.clone(), None);
+    assert_eq!((refusal, warnings), (None, vec![violation.clone()]));
     assert_eq!(
-        notes,
+        audit_annotations,
         [
             "enforce-policy=privileged:latest".into(),
-            format!("audit-violations={would}")
+            format!("audit-violations={violation}")
         ]
     );
     let workload = json!({"spec": {"jobTemplate": {"spec": {"template": bad}}}});
@@ -105,13 +107,13 @@ fn each_mode_has_its_own_effect() {
         Cluster::new(&[("enforce", "baseline")]).write(jobs, workload, None);
     assert_eq!(
         (refusal, warnings),
-        (None, vec![would]),
+        (None, vec![violation]),
         "workloads are not refused"
     );
 }
 
 #[test]
-fn updates_count_if_they_change_images_or_containers() {
+fn updates_are_checked_only_if_they_change_images_or_containers() {
     let cluster = Cluster::new(&[("enforce", "baseline")]);
     let old = pod("x", true);
     let refusal = |new: Value| cluster.write(known::pods(), new, Some(&old)).0;
@@ -128,7 +130,7 @@ fn updates_count_if_they_change_images_or_containers() {
 /// The level of the namespace may change on another master at the same time.
 #[test]
 fn updates_that_are_checked_depend_on_the_revision_of_the_namespace() {
-    let objects = testing::objects(vec![("", "namespaces", "", namespace(&json!({})))]);
+    let objects = testing::fake_reader(vec![("", "namespaces", "", namespace(&json!({})))]);
     let (options, user) = (WriteOptions::default(), UserInfo::default());
     let configuration = PodSecurityConfiguration::default();
     let plugin = PodSecurity {
@@ -137,11 +139,11 @@ fn updates_that_are_checked_depend_on_the_revision_of_the_namespace() {
     };
     let old = pod("x", true);
     let preconditions = |new: Value| {
-        let mut request = testing::create(known::pods(), new, &options, &user);
+        let mut request = testing::create_request(known::pods(), new, &options, &user);
         (request.operation, request.old_object) = (Operation::Update, Some(&old));
         let mut cx = testing::context(&objects);
         testing::validate(&plugin, &request, &mut cx).expect("allowed");
-        let unchanged = cx.effects.unchanged.into_iter();
+        let unchanged = cx.effects.object_dependencies.into_iter();
         unchanged.map(|o| o.name).collect::<Vec<_>>()
     };
     let mut new = old.clone();

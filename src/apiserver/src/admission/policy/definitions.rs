@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use serde_json::Value;
 
 use crate::admission::AdmissionRequest;
-use crate::admission::webhook::{GROUP, MatchCriteria, read_selector};
+use crate::admission::webhook::{GROUP, MatchCriteria, parse_selector};
 use crate::cache::{CacheFollower, Entry};
 
 /// A parsed MutatingAdmissionPolicy or ValidatingAdmissionPolicy.
@@ -23,7 +23,7 @@ pub(in crate::admission) struct Policy {
     /// Whether a request is admitted if the policy cannot be evaluated.
     pub(in crate::admission) ignores_failures: bool,
     /// Whether a mutating policy is evaluated again after other changes.
-    pub(in crate::admission) is_reinvoked: bool,
+    pub(in crate::admission) reinvokes_if_needed: bool,
     /// API version and kind of the parameters.
     pub(super) param_kind: Option<(String, String)>,
     definition: Value,
@@ -41,7 +41,7 @@ impl Policy {
                 spec.get("matchConstraints").unwrap_or(&Value::Null),
             ),
             ignores_failures: text(spec, &["failurePolicy"]) == "Ignore",
-            is_reinvoked: text(spec, &["reinvocationPolicy"]) == "IfNeeded",
+            reinvokes_if_needed: text(spec, &["reinvocationPolicy"]) == "IfNeeded",
             param_kind: param_kind.map(|p| {
                 let part = |key| text(p, &[key]).to_owned();
                 (part("apiVersion"), part("kind"))
@@ -96,7 +96,7 @@ impl Binding {
                 .map(|r| ParamsReference {
                     name: text(r, &["name"]).to_owned(),
                     namespace: text(r, &["namespace"]).to_owned(),
-                    selector: read_selector(r.get("selector")),
+                    selector: parse_selector(r.get("selector")),
                     denies_if_not_found: text(r, &["parameterNotFoundAction"]) == "Deny",
                 }),
             denies: has_action("Deny"),
@@ -108,17 +108,17 @@ impl Binding {
 }
 
 /// The policies that have at least one binding, each with its bindings.
-type InForce = Arc<[(Arc<Policy>, Vec<Arc<Binding>>)]>;
+type BoundPolicyList = Arc<[(Arc<Policy>, Vec<Arc<Binding>>)]>;
 
 #[derive(Default)]
 struct BoundPolicies {
     policies: BTreeMap<Box<str>, Arc<Policy>>,
     bindings: BTreeMap<Box<str>, Arc<Binding>>,
-    bound_policies: InForce,
+    bound_policies: BoundPolicyList,
 }
 
 impl BoundPolicies {
-    fn bind(&mut self) {
+    fn rebuild_bound_policies(&mut self) {
         let mut bindings: BTreeMap<&str, Vec<Arc<Binding>>> = BTreeMap::new();
         for binding in self.bindings.values() {
             bindings
@@ -159,7 +159,7 @@ pub(in crate::admission) struct PolicyList(RwLock<BoundPolicies>);
 
 impl PolicyList {
     /// The policies that are bound, in the order of their names.
-    pub(super) fn bound_policies(&self) -> InForce {
+    pub(super) fn bound_policies(&self) -> BoundPolicyList {
         self.0.read().bound_policies.clone()
     }
 
@@ -184,18 +184,18 @@ impl PolicyList {
             let key = name(binding).into();
             state.bindings.insert(key, Binding::new(binding).into());
         }
-        state.bind();
+        state.rebuild_bound_policies();
         PolicyList(RwLock::new(state))
     }
 }
 
 /// Whether the objects of the resource are policies or bindings.
 fn is_policy(resource: &Resource) -> bool {
-    place_of(resource.group, resource.plural).is_some()
+    classify_resource(resource.group, resource.plural).is_some()
 }
 
 /// Classifies a resource as `(is_mutating, is_binding)`. Returns `None` if it holds neither policies nor bindings.
-fn place_of(group: &str, plural: &str) -> Option<(bool, bool)> {
+fn classify_resource(group: &str, plural: &str) -> Option<(bool, bool)> {
     match (group, plural) {
         (GROUP, "mutatingadmissionpolicies") => Some((true, false)),
         (GROUP, "mutatingadmissionpolicybindings") => Some((true, true)),
@@ -215,12 +215,12 @@ pub(crate) struct AdmissionPolicies {
 impl AdmissionPolicies {
     /// Returns the callback with which the resource's watch cache updates this index, or `None` if the resource holds neither policies nor
     /// bindings.
-    pub(crate) fn follower(
+    pub(crate) fn cache_follower(
         self: &Arc<Self>,
         group: &str,
         plural: &str,
     ) -> Option<Box<dyn CacheFollower>> {
-        let (are_mutating, are_bindings) = place_of(group, plural)?;
+        let (are_mutating, are_bindings) = classify_resource(group, plural)?;
         Some(Box::new(PolicyFollower {
             policies: self.clone(),
             are_mutating,
@@ -262,7 +262,7 @@ impl PolicyFollower {
 }
 
 impl CacheFollower for PolicyFollower {
-    fn replaced(&self, entries: &mut dyn Iterator<Item = &Entry>) {
+    fn on_reload(&self, entries: &mut dyn Iterator<Item = &Entry>) {
         let mut state = self.list().0.write();
         if self.are_bindings {
             state.bindings.clear();
@@ -270,12 +270,12 @@ impl CacheFollower for PolicyFollower {
             state.policies.clear();
         }
         entries.for_each(|entry| state.set(self.are_bindings, &entry.name, Some(entry)));
-        state.bind();
+        state.rebuild_bound_policies();
     }
 
-    fn changed(&self, key: &str, new: Option<&Entry>) {
+    fn on_change(&self, key: &str, new: Option<&Entry>) {
         let mut state = self.list().0.write();
         state.set(self.are_bindings, key, new);
-        state.bind();
+        state.rebuild_bound_policies();
     }
 }

@@ -27,7 +27,7 @@ pub(in crate::admission) struct ConfigurationError {
 }
 
 /// The invocations for a request, in the order of the policies' names. Errors of policies that ignore failures are left out.
-pub(in crate::admission) fn invocations(
+pub(in crate::admission) fn matching_invocations(
     policies: &PolicyList,
     request: &AdmissionRequest<'_>,
     cx: &AdmissionContext<'_>,

@@ -22,7 +22,7 @@ pub(super) fn resolve(
     let (Some((api_version, kind)), Some(reference)) = (&policy.param_kind, &binding.params) else {
         return Ok(vec![None]);
     };
-    let Some(resource) = cx.kinds.resource_for_kind(api_version, kind) else {
+    let Some(resource) = cx.kind_versions.resource_for_kind(api_version, kind) else {
         return Err(format!(
             "paramKind kind `{api_version}, Kind={kind}` not known"
         ));
@@ -51,9 +51,9 @@ pub(super) fn resolve(
         };
         if resource.namespaced {
             cx.objects
-                .each_in_namespace(group, plural, namespace, &mut add);
+                .for_each_in_namespace(group, plural, namespace, &mut add);
         } else {
-            cx.objects.each(group, plural, &mut add);
+            cx.objects.for_each(group, plural, &mut add);
         }
     } else {
         params.extend(cx.objects.get(group, plural, namespace, &reference.name));
@@ -68,7 +68,7 @@ pub(super) fn resolve(
         return Err(why.to_owned());
     }
     let served = |stored: Value| {
-        let mut object = cx.kinds.to_served(&stored, resource).into_owned();
+        let mut object = cx.kind_versions.to_served(&stored, resource).into_owned();
         object["apiVersion"] = api_version.as_str().into();
         object["kind"] = kind.as_str().into();
         Some(object)

@@ -6,16 +6,16 @@ use std::collections::HashSet;
 use kontiki_api::object::{get, list, name, text};
 use serde_json::Value;
 
-const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
+const ENFORCE_ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 
 /// A reference of a pod to a Secret.
 pub(super) struct SecretUse<'a> {
     secret: &'a str,
-    place: Place<'a>,
+    source: SecretUseSource<'a>,
 }
 
 /// The part of a pod that names a Secret.
-enum Place<'a> {
+enum SecretUseSource<'a> {
     Volume,
     /// A variable of a container; `None` stands for `envFrom`.
     Environment {
@@ -29,7 +29,7 @@ enum Place<'a> {
 
 /// The references that a write adds: with a subresource those of the ephemeral containers, otherwise all others. As in upstream, projected
 /// volumes are not among them.
-pub(super) fn uses<'a>(pod: &'a Value, subresource: &str) -> Vec<SecretUse<'a>> {
+pub(super) fn secret_uses<'a>(pod: &'a Value, subresource: &str) -> Vec<SecretUse<'a>> {
     let mut uses = Vec::new();
     if !subresource.is_empty() {
         add_environment(
@@ -43,7 +43,7 @@ pub(super) fn uses<'a>(pod: &'a Value, subresource: &str) -> Vec<SecretUse<'a>> 
         add(
             &mut uses,
             get(volume, &["secret", "secretName"]),
-            Place::Volume,
+            SecretUseSource::Volume,
         );
     }
     add_environment(
@@ -53,14 +53,21 @@ pub(super) fn uses<'a>(pod: &'a Value, subresource: &str) -> Vec<SecretUse<'a>> 
     );
     add_environment(&mut uses, list(pod, &["spec", "containers"]), "container");
     for (index, secret) in list(pod, &["spec", "imagePullSecrets"]).iter().enumerate() {
-        add(&mut uses, secret.get("name"), Place::ImagePull(index));
+        add(
+            &mut uses,
+            secret.get("name"),
+            SecretUseSource::ImagePull(index),
+        );
     }
     uses
 }
 
-fn add<'a>(uses: &mut Vec<SecretUse<'a>>, secret: Option<&'a Value>, place: Place<'a>) {
+fn add<'a>(uses: &mut Vec<SecretUse<'a>>, secret: Option<&'a Value>, place: SecretUseSource<'a>) {
     if let Some(secret) = secret.and_then(Value::as_str) {
-        uses.push(SecretUse { secret, place });
+        uses.push(SecretUse {
+            secret,
+            source: place,
+        });
     }
 }
 
@@ -70,7 +77,7 @@ fn add_environment<'a>(
     container_type: &'static str,
 ) {
     for container in containers {
-        let place = |variable| Place::Environment {
+        let place = |variable| SecretUseSource::Environment {
             container_type,
             container: text(container, &["name"]),
             variable,
@@ -86,8 +93,11 @@ fn add_environment<'a>(
 }
 
 /// Upstream's message for the first reference that the account does not allow; `None` if it allows all.
-pub(super) fn refusal(uses: &[SecretUse<'_>], account: &Value) -> Option<String> {
-    let enforces = text(account, &["metadata", "annotations", ENFORCE]);
+pub(super) fn disallowed_reference_error(
+    uses: &[SecretUse<'_>],
+    account: &Value,
+) -> Option<String> {
+    let enforces = text(account, &["metadata", "annotations", ENFORCE_ANNOTATION]);
     if !matches!(enforces, "1" | "t" | "T" | "true" | "TRUE" | "True") {
         return None;
     }
@@ -98,16 +108,19 @@ pub(super) fn refusal(uses: &[SecretUse<'_>], account: &Value) -> Option<String>
             .collect()
     };
     let (secrets, pull_secrets) = (listed("secrets"), listed("imagePullSecrets"));
-    let SecretUse { secret, place } = uses.iter().find(|used| match used.place {
-        Place::ImagePull(_) => !pull_secrets.contains(used.secret),
+    let SecretUse {
+        secret,
+        source: place,
+    } = uses.iter().find(|used| match used.source {
+        SecretUseSource::ImagePull(_) => !pull_secrets.contains(used.secret),
         _ => !secrets.contains(used.secret),
     })?;
     let (reference, noun) = match place {
-        Place::Volume => (
+        SecretUseSource::Volume => (
             format!("volume with secret.secretName={secret:?}"),
             "secret",
         ),
-        Place::Environment {
+        SecretUseSource::Environment {
             container_type,
             container,
             variable,
@@ -119,7 +132,7 @@ pub(super) fn refusal(uses: &[SecretUse<'_>], account: &Value) -> Option<String>
             );
             (reference, "secret")
         }
-        Place::ImagePull(index) => (
+        SecretUseSource::ImagePull(index) => (
             format!("imagePullSecrets[{index}].name={secret:?}"),
             "imagePullSecret",
         ),

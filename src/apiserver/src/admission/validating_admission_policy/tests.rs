@@ -41,7 +41,7 @@ fn create(
     };
     let (options, user) = (WriteOptions::default(), UserInfo::default());
     let object = json!({"metadata": {"name": "x"}, "data": data});
-    let request = testing::create(known::configmaps(), object, &options, &user);
+    let request = testing::create_request(known::configmaps(), object, &options, &user);
     assert!(plugin.handles(&request));
     let mut cx = testing::context(objects);
     let validated = plugin.validate(&request, &mut cx);
@@ -51,7 +51,7 @@ fn create(
 
 #[test]
 fn a_bound_policy_refuses_or_warns() {
-    let objects = testing::objects(Vec::new());
+    let objects = testing::fake_reader(Vec::new());
     let create = |policy, binding, data: &Value| create(policy, binding, data, &objects);
     let plain = || (policy(&json!({})), binding(&json!({})));
     let (p, b) = plain();
@@ -85,7 +85,7 @@ fn a_bound_policy_refuses_or_warns() {
 #[test]
 fn criteria_of_policy_and_binding_both_have_to_match() {
     let namespace = json!({"metadata": {"name": "ns", "labels": {"stage": "test"}}});
-    let objects = testing::objects(vec![("", "namespaces", "", namespace)]);
+    let objects = testing::fake_reader(vec![("", "namespaces", "", namespace)]);
     let is_refused = |p: &Value, b: &Value| {
         let created = create(policy(p), binding(b), &json!({"deny": "1"}), &objects);
         created.0.is_err()
@@ -108,7 +108,7 @@ fn criteria_of_policy_and_binding_both_have_to_match() {
 #[test]
 fn parameters_come_from_the_binding() {
     let params = json!({"metadata": {"name": "limits"}, "data": {"max": "1"}});
-    let objects = testing::objects(vec![("", "configmaps", "ns", params)]);
+    let objects = testing::fake_reader(vec![("", "configmaps", "ns", params)]);
     let spec = json!({
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "validations": [{"expression": "object.data.size() <= int(params.data.max)", "message": "too many"}],

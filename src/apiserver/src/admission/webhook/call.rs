@@ -9,15 +9,15 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::KindVersions;
-use super::answer::{ReviewResponse, parse_response, refusal};
 use super::compiled::Webhook;
+use super::response::{ReviewResponse, denial_error, parse_response};
 use super::review::ReviewRequest;
 use crate::admission::{AdmissionEffects, AdmissionRequest};
 use crate::metrics::WebhookObservation;
-use crate::webhook_client::{Post, PostError, WebhookClient};
+use crate::webhook_client::{PostError, WebhookClient, WebhookPost};
 
 /// The maximum size of a response. It must fit a base64 patch that replaces the largest object.
-const ANSWER_BYTES_MAX: usize = 3 << 20;
+const RESPONSE_BYTES_MAX: usize = 3 << 20;
 
 /// A webhook that is called for a request.
 pub(in crate::admission) struct WebhookCall<'a> {
@@ -38,7 +38,7 @@ pub(in crate::admission) struct WebhookOutcome {
     warnings: Vec<String>,
     audit_annotations: Vec<(String, String)>,
     /// The name of the webhook if it could not be called and the request is admitted without it.
-    skipped: Option<String>,
+    failed_open_webhook: Option<String>,
 }
 
 impl WebhookOutcome {
@@ -46,14 +46,14 @@ impl WebhookOutcome {
     ///
     /// # Errors
     /// The refusal.
-    pub(in crate::admission) fn apply(
+    pub(in crate::admission) fn record_effects(
         self,
         effects: &mut AdmissionEffects,
         key: &str,
     ) -> Result<Option<Value>, ApiError> {
         effects.warnings.extend(self.warnings);
         effects.audit_annotations.extend(self.audit_annotations);
-        if let Some(webhook) = self.skipped {
+        if let Some(webhook) = self.failed_open_webhook {
             effects.add_audit_annotation(format!("failed-open.{key}"), webhook);
         }
         self.result
@@ -88,7 +88,7 @@ impl WebhookCall<'_> {
             result: Ok(None),
             warnings: Vec::new(),
             audit_annotations: Vec::new(),
-            skipped: None,
+            failed_open_webhook: None,
         };
         let (error_type, code) = match self.admit(request, is_mutating, &mut outcome).await {
             Ok(object) => {
@@ -108,7 +108,7 @@ impl WebhookCall<'_> {
                 let why = format!("failed calling webhook {name:?}: {why}");
                 if self.webhook.ignores_failures {
                     tracing::warn!(error = why, "failed calling webhook, failing open");
-                    outcome.skipped = Some(name.clone());
+                    outcome.failed_open_webhook = Some(name.clone());
                 } else {
                     tracing::warn!(error = why, "failed calling webhook, failing closed");
                     outcome.result = Err(ApiError::internal(why));
@@ -153,41 +153,41 @@ impl WebhookCall<'_> {
         };
         let uid = crate::uid::random();
         let mut review = ReviewRequest::new(request, self.resource, self.kinds);
-        review.convert(self.kinds).await?;
-        let post = Post {
+        review.convert_by_webhook(self.kinds).await?;
+        let post = WebhookPost {
             body: review.encode(&uid, version),
             timeout: webhook.timeout.min(remaining),
-            response_bytes_max: ANSWER_BYTES_MAX,
+            response_bytes_max: RESPONSE_BYTES_MAX,
         };
-        let answer = webhook.endpoint.post(self.client, self.objects, &post);
-        let answer = answer.await.map_err(|e| match e {
+        let response = webhook.endpoint.post(self.client, self.objects, &post);
+        let response = response.await.map_err(|e| match e {
             PostError::NotUsable(why) => why,
             PostError::Failed(why) => format!("failed to call webhook: {why}"),
         });
-        let answer = answer.and_then(|a| parse_response(&a, version, &uid, is_mutating));
+        let response = response.and_then(|a| parse_response(&a, version, &uid, is_mutating));
         let ReviewResponse {
             is_allowed,
             status,
             patch,
             warnings,
             audit_annotations,
-        } = answer.map_err(CallError::Failed)?;
+        } = response.map_err(CallError::Failed)?;
         outcome.warnings = warnings;
         let annotations = audit_annotations.into_iter();
         let annotations = annotations.map(|(k, v)| (format!("{}/{k}", webhook.name), v));
         let valid = annotations.filter(|(k, _)| names::qualified_name(k).is_empty());
         outcome.audit_annotations = valid.collect();
         if !is_allowed {
-            return Err(CallError::Refused(refusal(&webhook.name, status)));
+            return Err(CallError::Refused(denial_error(&webhook.name, status)));
         }
         if patch.is_empty() {
             return Ok(None);
         }
-        self.patch(review.object, &patch, request.subresource)
+        self.apply_patch(review.object, &patch, request.subresource)
     }
 
     /// Applies the patch of a webhook. `None` if it changes nothing.
-    fn patch(
+    fn apply_patch(
         &self,
         object: Option<Cow<'_, Value>>,
         patch: &[u8],
@@ -213,9 +213,9 @@ impl WebhookCall<'_> {
         if patched == *object {
             return Ok(None);
         }
-        let stored = self
-            .kinds
-            .complete(patched, self.resource, subresource, Strictness::Ignore);
+        let stored =
+            self.kinds
+                .mutated_to_stored(patched, self.resource, subresource, Strictness::Ignore);
         Ok(Some(stored.map_err(ApiError::internal)?))
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct Webhook {
     /// Whether it can be called for a dry run.
     pub(super) supports_dry_run: bool,
     /// Whether it is called again after other webhooks have changed the object.
-    pub(in crate::admission) is_reinvoked: bool,
+    pub(in crate::admission) reinvokes_if_needed: bool,
     pub(super) timeout: Duration,
     /// The first entry of `admissionReviewVersions` that this server supports.
     pub(super) review_version: Option<ReviewVersion>,
@@ -55,7 +55,7 @@ impl Webhook {
             match_conditions: MatchConditions::new(webhook),
             ignores_failures: text(webhook, &["failurePolicy"]) == "Ignore",
             supports_dry_run: matches!(text(webhook, &["sideEffects"]), "None" | "NoneOnDryRun"),
-            is_reinvoked: text(webhook, &["reinvocationPolicy"]) == "IfNeeded",
+            reinvokes_if_needed: text(webhook, &["reinvocationPolicy"]) == "IfNeeded",
             timeout: Duration::from_secs(timeout.unwrap_or(TIMEOUT_DEFAULT_SECONDS)),
             review_version: ReviewVersion::first_supported(list(
                 webhook,

@@ -16,7 +16,7 @@ pub(in crate::admission) struct MatchCriteria {
     /// The resource rules; `None` matches all resources.
     rules: Option<Vec<Rule>>,
     /// Exceptions from the rules.
-    excluded: Vec<Rule>,
+    excluded_rules: Vec<Rule>,
     /// Whether the rules also match other versions of a resource (`matchPolicy: Equivalent`).
     matches_equivalents: bool,
     /// The namespace selector. If it is invalid, requests that match the rules are rejected.
@@ -27,26 +27,27 @@ pub(in crate::admission) struct MatchCriteria {
 impl MatchCriteria {
     /// Parses the criteria of a webhook.
     pub(super) fn from_webhook(webhook: &Value) -> MatchCriteria {
-        MatchCriteria::new(webhook, Some(rules(webhook, "rules")), Vec::new())
+        MatchCriteria::new(webhook, Some(parse_rules(webhook, "rules")), Vec::new())
     }
 
     /// Parses the criteria of a policy or a binding; a binding may have no rules.
     pub(in crate::admission) fn from_policy(resources: &Value) -> MatchCriteria {
-        let included = Some(rules(resources, "resourceRules")).filter(|rules| !rules.is_empty());
+        let included =
+            Some(parse_rules(resources, "resourceRules")).filter(|rules| !rules.is_empty());
         MatchCriteria::new(
             resources,
             included,
-            rules(resources, "excludeResourceRules"),
+            parse_rules(resources, "excludeResourceRules"),
         )
     }
 
     fn new(value: &Value, rules: Option<Vec<Rule>>, excluded: Vec<Rule>) -> MatchCriteria {
         MatchCriteria {
             rules,
-            excluded,
+            excluded_rules: excluded,
             matches_equivalents: text(value, &["matchPolicy"]) != "Exact",
-            namespace_selector: read_selector(value.get("namespaceSelector")),
-            object_selector: read_selector(value.get("objectSelector")),
+            namespace_selector: parse_selector(value.get("namespaceSelector")),
+            object_selector: parse_selector(value.get("objectSelector")),
         }
     }
 
@@ -66,13 +67,13 @@ impl MatchCriteria {
         cx: &AdmissionContext<'_>,
     ) -> Result<Option<&'static Resource>, ApiError> {
         if self
-            .resource_of(&self.excluded, request, cx.kinds)
+            .resource_matched_by_rules(&self.excluded_rules, request, cx.kind_versions)
             .is_some()
         {
             return Ok(None);
         }
         let resource = match &self.rules {
-            Some(rules) => self.resource_of(rules, request, cx.kinds),
+            Some(rules) => self.resource_matched_by_rules(rules, request, cx.kind_versions),
             None => Some(request.resource),
         };
         let Some(resource) = resource else {
@@ -83,24 +84,24 @@ impl MatchCriteria {
         Ok(matches.then_some(resource))
     }
 
-    fn resource_of(
+    fn resource_matched_by_rules(
         &self,
         rules: &[Rule],
         request: &AdmissionRequest<'_>,
         kinds: &dyn KindVersions,
     ) -> Option<&'static Resource> {
         let (operation, subresource) = (request.operation, request.subresource);
-        let mut rules = rules.iter().filter(|r| r.has_name(request.name));
+        let mut rules = rules.iter().filter(|r| r.matches_name(request.name));
         if (rules.clone()).any(|r| r.matches(operation, request.resource, subresource)) {
             return Some(request.resource);
         }
         // Versions of a kind differ in group and version only.
-        let matches_some =
-            |r: &Rule| r.matches_some_version(operation, request.resource, subresource);
-        if !self.matches_equivalents || !rules.clone().any(matches_some) {
+        let matches_any_version =
+            |r: &Rule| r.matches_ignoring_group_version(operation, request.resource, subresource);
+        if !self.matches_equivalents || !rules.clone().any(matches_any_version) {
             return None;
         }
-        let equivalents = kinds.equivalents(request.resource);
+        let equivalents = kinds.equivalent_resources(request.resource);
         // Earlier rules take precedence.
         rules.find_map(|rule| {
             let mut equivalents = equivalents.iter().copied();
@@ -131,10 +132,10 @@ impl MatchCriteria {
         if (name.is_empty() && !request.is_for("", "namespaces")) || selector.is_everything() {
             return Ok(true);
         }
-        let is_written = request.is_for("", "namespaces")
+        let writes_namespace = request.is_for("", "namespaces")
             && request.subresource.is_empty()
             && matches!(request.operation, Operation::Create | Operation::Update);
-        if let (true, Some(namespace)) = (is_written, &request.object) {
+        if let (true, Some(namespace)) = (writes_namespace, &request.object) {
             return Ok(selects(selector, namespace));
         }
         let namespace = namespaces.namespace(name);
@@ -144,12 +145,12 @@ impl MatchCriteria {
     }
 }
 
-fn rules(value: &Value, key: &str) -> Vec<Rule> {
+fn parse_rules(value: &Value, key: &str) -> Vec<Rule> {
     list(value, &[key]).iter().map(Rule::new).collect()
 }
 
 /// Parses a label selector. A missing one matches everything.
-pub(in crate::admission) fn read_selector(selector: Option<&Value>) -> Result<Selector, String> {
+pub(in crate::admission) fn parse_selector(selector: Option<&Value>) -> Result<Selector, String> {
     match selector {
         None | Some(Value::Null) => Ok(Selector::everything()),
         Some(selector) => serde_json::from_value::<LabelSelector>(selector.clone())

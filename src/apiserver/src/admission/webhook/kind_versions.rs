@@ -8,13 +8,13 @@ use kontiki_api::{ApiError, Resource};
 use kontiki_schema::Strictness;
 use serde_json::Value;
 
-use super::review::{kind_of, subresource_has_own_kind};
+use super::review::{request_gvk, subresource_has_own_kind};
 
 /// Converts objects between their storage version and the versions in which they are served.
 #[async_trait]
 pub(crate) trait KindVersions: Send + Sync {
     /// Returns the other resources (versions or groups) under which the same objects are served.
-    fn equivalents(&self, resource: &Resource) -> Vec<&'static Resource>;
+    fn equivalent_resources(&self, resource: &Resource) -> Vec<&'static Resource>;
 
     /// The served resource of a kind.
     fn resource_for_kind(&self, api_version: &str, kind: &str) -> Option<&'static Resource>;
@@ -26,7 +26,7 @@ pub(crate) trait KindVersions: Send + Sync {
     ///
     /// # Errors
     /// The webhook has failed.
-    async fn convert(
+    async fn convert_by_webhook(
         &self,
         _object: &Value,
         _resource: &Resource,
@@ -61,7 +61,11 @@ pub(crate) trait KindVersions: Send + Sync {
     ///
     /// # Errors
     /// The body does not match the schema of this kind.
-    fn check_body(&self, body: Value, kind: (&str, &str, &str)) -> Result<Value, String>;
+    fn check_subresource_body(
+        &self,
+        body: Value,
+        kind: (&str, &str, &str),
+    ) -> Result<Value, String>;
 }
 
 impl dyn KindVersions + '_ {
@@ -69,7 +73,7 @@ impl dyn KindVersions + '_ {
     ///
     /// # Errors
     /// The object does not match the schema of the kind.
-    pub(in crate::admission) fn complete(
+    pub(in crate::admission) fn mutated_to_stored(
         &self,
         changed: Value,
         resource: &Resource,
@@ -77,7 +81,7 @@ impl dyn KindVersions + '_ {
         strictness: Strictness,
     ) -> Result<Value, String> {
         if subresource_has_own_kind(resource, subresource) {
-            self.check_body(changed, kind_of(resource, subresource))
+            self.check_subresource_body(changed, request_gvk(resource, subresource))
         } else {
             self.to_stored(changed, resource, strictness)
         }
@@ -87,14 +91,14 @@ impl dyn KindVersions + '_ {
     ///
     /// # Errors
     /// It cannot be merged; the message is upstream's.
-    pub(in crate::admission) fn merge(
+    pub(in crate::admission) fn merge_into_request_object(
         &self,
         object: &Value,
         configuration: &Value,
         resource: &Resource,
         subresource: &str,
     ) -> Result<Value, String> {
-        let kind = kind_of(resource, subresource);
+        let kind = request_gvk(resource, subresource);
         self.merge_configuration(object, configuration, resource, kind)
     }
 }

@@ -37,15 +37,18 @@ async fn matches_conditions(
     if conditions.is_empty() {
         return Ok(true);
     }
-    let mut review = ReviewRequest::new(request, resource, cx.kinds);
+    let mut review = ReviewRequest::new(request, resource, cx.kind_versions);
     // As in upstream, a failed conversion is an error whatever the `failurePolicy` is.
-    review.convert(cx.kinds).await.map_err(ApiError::internal)?;
+    review
+        .convert_by_webhook(cx.kind_versions)
+        .await
+        .map_err(ApiError::internal)?;
     let matches = conditions.matches(&ConditionVariables {
         object: review.object.as_deref(),
         old_object: review.old_object.as_deref(),
         request: &review.to_cel_request(),
-        authorize: &|check| decide(check, cx),
-        resource: authorization_check(request),
+        authorize: &|check| run_authorization_check(check, cx),
+        request_resource_check: request_resource_check(request),
     });
     match matches {
         Ok(matches) => Ok(matches),
@@ -55,7 +58,7 @@ async fn matches_conditions(
 }
 
 /// Runs an authorization check of a CEL expression for the user of the request or for a service account.
-pub(in crate::admission) fn decide(
+pub(in crate::admission) fn run_authorization_check(
     check: &AuthorizationCheck,
     cx: &AdmissionContext<'_>,
 ) -> AuthorizationDecision {
@@ -87,7 +90,7 @@ pub(in crate::admission) fn decide(
 }
 
 /// The authorization check for the request's own resource, as CEL expressions refer to it.
-pub(in crate::admission) fn authorization_check(
+pub(in crate::admission) fn request_resource_check(
     request: &AdmissionRequest<'_>,
 ) -> AuthorizationCheck {
     AuthorizationCheck {
@@ -119,7 +122,7 @@ mod tests {
     }
 
     /// The API version of the resource that the webhook is called with.
-    fn called(
+    fn matched_version(
         webhook: &Webhook,
         request: &AdmissionRequest<'_>,
         namespaces: &[(&str, &str)],
@@ -129,7 +132,7 @@ mod tests {
             let namespace = json!({"metadata": {"name": name, "labels": labels}});
             ("", "namespaces", "", namespace)
         };
-        let objects = testing::objects(namespaces.iter().map(namespace).collect());
+        let objects = testing::fake_reader(namespaces.iter().map(namespace).collect());
         matched_resource(webhook, request, &testing::context(&objects))
             .now_or_never()
             .expect("no conversion webhook is called")
@@ -138,74 +141,83 @@ mod tests {
     }
 
     #[test]
-    fn selectors_compare_namespace_and_object() {
+    fn namespace_and_object_selectors_filter_requests() {
         let (options, user) = (WriteOptions::default(), UserInfo::default());
         let request = |labels| {
             let object = json!({"metadata": {"labels": labels}});
-            testing::create(known::configmaps(), object, &options, &user)
+            testing::create_request(known::configmaps(), object, &options, &user)
         };
         let v1 = || Ok(Some("v1".to_owned()));
         let selector = json!({"matchLabels": {"stage": "production"}});
         let by_namespace = webhook(json!({"namespaceSelector": selector}));
         let create = request(json!({}));
         assert_eq!(
-            called(&by_namespace, &create, &[("ns", "production")]),
+            matched_version(&by_namespace, &create, &[("ns", "production")]),
             v1()
         );
-        assert_eq!(called(&by_namespace, &create, &[("ns", "test")]), Ok(None));
-        assert_eq!(called(&by_namespace, &create, &[]), Err(404));
+        assert_eq!(
+            matched_version(&by_namespace, &create, &[("ns", "test")]),
+            Ok(None)
+        );
+        assert_eq!(matched_version(&by_namespace, &create, &[]), Err(404));
 
         let by_object = webhook(json!({"objectSelector": selector}));
-        assert_eq!(called(&by_object, &create, &[]), Ok(None));
+        assert_eq!(matched_version(&by_object, &create, &[]), Ok(None));
         let production = request(json!({"stage": "production"}));
-        assert_eq!(called(&by_object, &production, &[]), v1());
+        assert_eq!(matched_version(&by_object, &production, &[]), v1());
         let old = json!({"metadata": {"labels": {"stage": "production"}}});
         let update = AdmissionRequest {
             operation: Operation::Update,
             old_object: Some(&old),
             ..create
         };
-        assert_eq!(called(&by_object, &update, &[]), v1());
+        assert_eq!(matched_version(&by_object, &update, &[]), v1());
 
         let unreadable = webhook(
             json!({"objectSelector": {"matchExpressions": [{"key": "a", "operator": "?"}]}}),
         );
-        assert_eq!(called(&unreadable, &update, &[]), Err(500));
+        assert_eq!(matched_version(&unreadable, &update, &[]), Err(500));
     }
 
     #[test]
-    fn namespaces_are_compared_themselves() {
+    fn a_namespace_is_matched_by_its_own_labels() {
         let (options, user) = (WriteOptions::default(), UserInfo::default());
         let selector = json!({"matchLabels": {"stage": "production"}});
         let webhook = webhook(json!({"namespaceSelector": selector}));
         let object = json!({"metadata": {"name": "x", "labels": {"stage": "production"}}});
         let create = AdmissionRequest {
             namespace: "",
-            ..testing::create(known::namespaces(), object, &options, &user)
+            ..testing::create_request(known::namespaces(), object, &options, &user)
         };
-        assert_eq!(called(&webhook, &create, &[]), Ok(Some("v1".into())));
+        assert_eq!(
+            matched_version(&webhook, &create, &[]),
+            Ok(Some("v1".into()))
+        );
         let delete = AdmissionRequest {
             operation: Operation::Delete,
             object: None,
             ..create
         };
-        assert_eq!(called(&webhook, &delete, &[("x", "test")]), Ok(None));
+        assert_eq!(
+            matched_version(&webhook, &delete, &[("x", "test")]),
+            Ok(None)
+        );
         let node = AdmissionRequest {
             namespace: "",
-            ..testing::create(known::nodes(), json!({}), &options, &user)
+            ..testing::create_request(known::nodes(), json!({}), &options, &user)
         };
-        assert_eq!(called(&webhook, &node, &[]), Ok(Some("v1".into())));
+        assert_eq!(matched_version(&webhook, &node, &[]), Ok(Some("v1".into())));
     }
 
     #[test]
-    fn conditions_decide_last() {
+    fn match_conditions_filter_requests_and_their_errors_follow_the_failure_policy() {
         let (options, user) = (WriteOptions::default(), UserInfo::default());
         let object = json!({"metadata": {"name": "x"}});
-        let create = testing::create(known::configmaps(), object, &options, &user);
+        let create = testing::create_request(known::configmaps(), object, &options, &user);
         let matches = |expression, policy| {
             let conditions = json!([{"name": "c", "expression": expression}]);
             let webhook = json!({"matchConditions": conditions, "failurePolicy": policy});
-            let matched = called(&self::webhook(webhook), &create, &[]);
+            let matched = matched_version(&self::webhook(webhook), &create, &[]);
             matched.map(|version| version.is_some())
         };
         let is_created = "request.operation == 'CREATE' && object.metadata.name == 'x'";
@@ -219,11 +231,11 @@ mod tests {
     fn other_versions_of_a_kind_match() {
         let (options, user) = (WriteOptions::default(), UserInfo::default());
         let rules = json!([{"operations": ["CREATE"], "apiGroups": ["events.k8s.io"], "apiVersions": ["v1"], "resources": ["events"]}]);
-        let create = testing::create(known::events(), json!({}), &options, &user);
+        let create = testing::create_request(known::events(), json!({}), &options, &user);
         let equivalent = webhook(json!({"rules": rules, "matchPolicy": "Equivalent"}));
-        let matched = called(&equivalent, &create, &[]);
+        let matched = matched_version(&equivalent, &create, &[]);
         assert_eq!(matched, Ok(Some("events.k8s.io/v1".into())));
         let exact = webhook(json!({"rules": rules, "matchPolicy": "Exact"}));
-        assert_eq!(called(&exact, &create, &[]), Ok(None));
+        assert_eq!(matched_version(&exact, &create, &[]), Ok(None));
     }
 }

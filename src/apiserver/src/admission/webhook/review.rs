@@ -50,7 +50,7 @@ struct RequestBody<'a> {
 }
 
 /// Group, version and kind of the object in a request; subresources can have a kind of their own.
-pub(super) fn kind_of<'a>(
+pub(super) fn request_gvk<'a>(
     resource: &'a Resource,
     subresource: &str,
 ) -> (&'a str, &'a str, &'a str) {
@@ -69,7 +69,7 @@ pub(super) fn kind_of<'a>(
 
 /// Whether the objects in a request are not those of the resource, such as the `Eviction` of a pod.
 pub(super) fn subresource_has_own_kind(resource: &Resource, subresource: &str) -> bool {
-    kind_of(resource, subresource).2 != resource.kind
+    request_gvk(resource, subresource).2 != resource.kind
 }
 
 impl<'a> ReviewRequest<'a> {
@@ -101,7 +101,7 @@ impl<'a> ReviewRequest<'a> {
     ///
     /// # Errors
     /// The conversion webhook has failed.
-    pub(in crate::admission) async fn convert(
+    pub(in crate::admission) async fn convert_by_webhook(
         &mut self,
         kinds: &dyn KindVersions,
     ) -> Result<(), ApiError> {
@@ -110,7 +110,7 @@ impl<'a> ReviewRequest<'a> {
         }
         for object in [&mut self.object, &mut self.old_object] {
             if let Some(object) = object
-                && let Some(converted) = kinds.convert(object, self.resource).await?
+                && let Some(converted) = kinds.convert_by_webhook(object, self.resource).await?
             {
                 *object = Cow::Owned(converted);
             }
@@ -121,7 +121,7 @@ impl<'a> ReviewRequest<'a> {
     fn body(&self, uid: &'a str) -> RequestBody<'_> {
         let request = self.request;
         let kind = |resource| {
-            let (group, version, kind) = kind_of(resource, request.subresource);
+            let (group, version, kind) = request_gvk(resource, request.subresource);
             json!({"group": group, "version": version, "kind": kind})
         };
         let resource =
@@ -141,7 +141,7 @@ impl<'a> ReviewRequest<'a> {
             object: self.object.as_deref(),
             old_object: self.old_object.as_deref(),
             dry_run: request.is_dry_run(),
-            options: options(request),
+            options: operation_options(request),
         }
     }
 
@@ -179,7 +179,7 @@ impl<'a> ReviewRequest<'a> {
 }
 
 /// The options of the operation, as an object of `meta.k8s.io/v1`.
-fn options(request: &AdmissionRequest<'_>) -> Option<Value> {
+fn operation_options(request: &AdmissionRequest<'_>) -> Option<Value> {
     let kind = match request.operation {
         Operation::Create => "CreateOptions",
         Operation::Update => "UpdateOptions",
@@ -241,7 +241,7 @@ mod tests {
     use crate::options::WriteOptions;
 
     #[test]
-    fn reviews_have_upstreams_form() {
+    fn reviews_are_encoded_as_in_upstream() {
         let options = WriteOptions {
             dry_run: true,
             field_manager: "kubectl".into(),
@@ -253,8 +253,8 @@ mod tests {
             ..UserInfo::default()
         };
         let object = json!({"metadata": {"name": "x"}});
-        let request = testing::create(known::configmaps(), object.clone(), &options, &user);
-        let review = ReviewRequest::new(&request, known::configmaps(), &testing::Versions);
+        let request = testing::create_request(known::configmaps(), object.clone(), &options, &user);
+        let review = ReviewRequest::new(&request, known::configmaps(), &testing::FakeKindVersions);
         let body = review.encode("1", ReviewVersion::V1Beta1);
         let (kind, resource) = (
             json!({"group": "", "version": "v1", "kind": "ConfigMap"}),
@@ -274,12 +274,12 @@ mod tests {
     #[test]
     fn subresources_can_have_a_kind_of_their_own() {
         assert_eq!(
-            kind_of(known::pods(), "eviction"),
+            request_gvk(known::pods(), "eviction"),
             ("policy", "v1", "Eviction")
         );
-        assert_eq!(kind_of(known::pods(), "status"), ("", "v1", "Pod"));
+        assert_eq!(request_gvk(known::pods(), "status"), ("", "v1", "Pod"));
         assert_eq!(
-            kind_of(known::deployments(), "scale"),
+            request_gvk(known::deployments(), "scale"),
             ("autoscaling", "v1", "Scale")
         );
     }

@@ -27,10 +27,10 @@ enum Scope {
     Cluster,
     Namespaced,
     /// An unknown scope, which matches nothing.
-    None,
+    Unknown,
 }
 
-fn has(items: &[String], wanted: &str) -> bool {
+fn contains_or_wildcard(items: &[String], wanted: &str) -> bool {
     items.iter().any(|item| item == ANY || item == wanted)
 }
 
@@ -52,7 +52,7 @@ impl Rule {
                 "" | ANY => Scope::All,
                 "Cluster" => Scope::Cluster,
                 "Namespaced" => Scope::Namespaced,
-                _ => Scope::None,
+                _ => Scope::Unknown,
             },
         }
     }
@@ -64,13 +64,13 @@ impl Rule {
         resource: &Resource,
         subresource: &str,
     ) -> bool {
-        self.matches_some_version(operation, resource, subresource)
-            && has(&self.groups, resource.group)
-            && has(&self.versions, resource.version)
+        self.matches_ignoring_group_version(operation, resource, subresource)
+            && contains_or_wildcard(&self.groups, resource.group)
+            && contains_or_wildcard(&self.versions, resource.version)
     }
 
     /// Whether the rule matches this operation on the resource, ignoring group and version.
-    pub(super) fn matches_some_version(
+    pub(super) fn matches_ignoring_group_version(
         &self,
         operation: Operation,
         resource: &Resource,
@@ -80,18 +80,18 @@ impl Rule {
             Scope::All => true,
             Scope::Cluster => !resource.namespaced,
             Scope::Namespaced => resource.namespaced,
-            Scope::None => false,
+            Scope::Unknown => false,
         };
         let names_resource = |(r, s): &(String, String)| {
             (r == ANY || r == resource.plural) && (s == ANY || s == subresource)
         };
         is_in_scope
-            && has(&self.operations, operation.name())
+            && contains_or_wildcard(&self.operations, operation.name())
             && self.resources.iter().any(names_resource)
     }
 
     /// Whether the rule matches an object of this name.
-    pub(super) fn has_name(&self, name: &str) -> bool {
+    pub(super) fn matches_name(&self, name: &str) -> bool {
         self.names.is_empty() || self.names.iter().any(|n| n == name)
     }
 
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_name_operations_and_resources() {
+    fn rules_match_by_operation_resource_and_scope() {
         use Operation::{Connect, Create, Delete, Update};
         let matches = |rule: &Value, operation, resource, subresource| {
             Rule::new(rule).matches(operation, resource, subresource)

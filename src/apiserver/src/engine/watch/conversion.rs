@@ -43,18 +43,21 @@ impl WatchConversion {
     }
 
     /// Converts the initial state, all objects together.
-    pub(super) async fn convert_state(
+    pub(super) async fn convert_initial_state(
         &mut self,
         state: Vec<Delivery>,
     ) -> Result<Vec<Delivery>, ApiError> {
-        let entries = state.into_iter().filter_map(Delivery::into_state).collect();
+        let entries = state
+            .into_iter()
+            .filter_map(Delivery::into_initial_entry)
+            .collect();
         let entries = self.converter.convert(&self.kind, entries).await?;
         let selected = entries.into_iter().filter(|e| self.filter.matches(e));
-        Ok(selected.map(Delivery::for_state).collect())
+        Ok(selected.map(Delivery::for_initial_state).collect())
     }
 
     /// Whether an event waits for its conversion.
-    pub(super) fn is_busy(&self) -> bool {
+    pub(super) fn is_pending(&self) -> bool {
         self.pending.is_some()
     }
 
@@ -89,7 +92,7 @@ impl WatchConversion {
             Some(old.clone())
         };
         if let (Some(old), Some(new)) = (cached_old, cached(&new)) {
-            return Some(select(&self.filter, &event, old, new));
+            return Some(filter_converted_event(&self.filter, &event, old, new));
         }
         let (converter, kind) = (self.converter.clone(), self.kind.clone());
         let filter = self.filter.clone();
@@ -100,14 +103,14 @@ impl WatchConversion {
             };
             let old = if needs_old { convert(old).await? } else { old };
             let new = convert(new).await?;
-            Ok(select(&filter, &event, old, new))
+            Ok(filter_converted_event(&filter, &event, old, new))
         }));
         None
     }
 }
 
 /// The event for a watcher with this filter. `old` and `new` are its objects in the version of the watch.
-fn select(
+fn filter_converted_event(
     filter: &Filter,
     event: &Arc<Event>,
     old: Option<Arc<Entry>>,

@@ -24,14 +24,14 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Runs the replays of an API server.
 pub(in crate::engine) struct WatchReplayer {
     store: Arc<dyn Store>,
-    running: Arc<Semaphore>,
+    replay_permits: Arc<Semaphore>,
 }
 
 impl WatchReplayer {
     pub(in crate::engine) fn new(store: Arc<dyn Store>) -> WatchReplayer {
         WatchReplayer {
             store,
-            running: Arc::new(Semaphore::new(1)),
+            replay_permits: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -42,7 +42,7 @@ impl WatchReplayer {
         cache: &Arc<Cache>,
         filter: &Filter,
         after: u64,
-        now: u64,
+        current_revision: u64,
     ) -> Option<Subscription> {
         let revisions = cache.history_starts_after().saturating_sub(after);
         // A watch of one node's pods would discard nearly all replayed changes, while listing them from the cache's index is cheap.
@@ -54,13 +54,14 @@ impl WatchReplayer {
         if revisions > revisions_max {
             return None;
         }
-        let permit = tokio::time::timeout(WAIT_MAX, self.running.clone().acquire_owned());
+        let permit = tokio::time::timeout(WAIT_MAX, self.replay_permits.clone().acquire_owned());
         let permit = permit.await.ok()?.ok()?;
         let (store, cache, filter) = (self.store.clone(), cache.clone(), filter.clone());
         let replay = move || {
             let _running = permit;
             let until = cache.history_starts_after();
-            let subscription = cache.subscribe(filter.clone(), WatchStart::After(until), now);
+            let subscription =
+                cache.subscribe(filter.clone(), WatchStart::After(until), current_revision);
             let mut subscription = subscription.ok()?;
             let mut events = read_events(&*store, &cache, &filter, after, until)?;
             events.append(&mut subscription.backlog);
@@ -86,7 +87,7 @@ fn read_events(
         let page = store.changes(&range, next, Revision(until)).ok()?;
         for change in &page.changes {
             match cache
-                .replayed(change)
+                .event_from_history(change)
                 .and_then(|event| filter.delivery(&event))
             {
                 Some(delivery) => events.push(delivery),

@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use super::Violation;
 use crate::pod_security_standards::pod::{
-    PodParts, Values, describe_violators, named, plural, quoted, security,
+    PodParts, SortedValues, describe_violators, noun_with_names, plural, quoted,
+    security_context_field,
 };
 
 pub(super) fn namespaces(pod: PodParts<'_>) -> Option<Violation> {
@@ -23,7 +24,7 @@ pub(super) fn namespaces(pod: PodParts<'_>) -> Option<Violation> {
 
 pub(super) fn ports(pod: PodParts<'_>) -> Option<Violation> {
     let mut used = std::collections::BTreeSet::new();
-    let names = pod.containers_where(|c| {
+    let names = pod.container_names_where(|c| {
         let ports = list(c, &["ports"])
             .iter()
             .filter_map(|p| int(p, &["hostPort"]));
@@ -37,8 +38,8 @@ pub(super) fn ports(pod: PodParts<'_>) -> Option<Violation> {
         reason: "hostPort",
         detail: format!(
             "{} {} {} {}",
-            named("container", &names),
-            uses(names.len()),
+            noun_with_names("container", &names),
+            use_or_uses(names.len()),
             plural("hostPort", ports.len()),
             ports.join(", ")
         ),
@@ -62,23 +63,23 @@ pub(super) fn probes_and_lifecycle(pod: PodParts<'_>) -> Option<Violation> {
             handlers.flat_map(|h| ["httpGet", "tcpSocket"].map(|kind| text(h, &[kind, "host"])));
         hosts.filter(|host| !host.is_empty())
     }
-    let mut used = Values::new();
-    let names = pod.containers_where(|c| {
+    let mut used = SortedValues::new();
+    let names = pod.container_names_where(|c| {
         used.extend(hosts(c));
         hosts(c).next().is_some()
     });
     // Only this message sorts the container names.
     let names: Vec<&str> = names
         .into_iter()
-        .collect::<Values<'_>>()
+        .collect::<SortedValues<'_>>()
         .into_iter()
         .collect();
     (!names.is_empty()).then(|| Violation {
         reason: "probe or lifecycle host",
         detail: format!(
             "{} {} {} {}",
-            named("container", &names),
-            uses(names.len()),
+            noun_with_names("container", &names),
+            use_or_uses(names.len()),
             plural("probe or lifecycle host", used.len()),
             quoted(used)
         ),
@@ -86,10 +87,11 @@ pub(super) fn probes_and_lifecycle(pod: PodParts<'_>) -> Option<Violation> {
 }
 
 pub(super) fn windows_process(pod: PodParts<'_>) -> Option<Violation> {
-    let is_set = |holder: &Value| {
-        security(holder, &["windowsOptions", "hostProcess"]) == Some(&Value::Bool(true))
+    let is_set = |spec_or_container: &Value| {
+        security_context_field(spec_or_container, &["windowsOptions", "hostProcess"])
+            == Some(&Value::Bool(true))
     };
-    let violators = describe_violators(is_set(pod.spec), &pod.containers_where(is_set))?;
+    let violators = describe_violators(is_set(pod.spec), &pod.container_names_where(is_set))?;
     Some(Violation {
         reason: "hostProcess",
         detail: format!("{violators} must not set securityContext.windowsOptions.hostProcess=true"),
@@ -97,6 +99,6 @@ pub(super) fn windows_process(pod: PodParts<'_>) -> Option<Violation> {
 }
 
 /// Returns "uses" or "use" for this number of subjects.
-pub(super) fn uses(n: usize) -> &'static str {
+pub(super) fn use_or_uses(n: usize) -> &'static str {
     if n == 1 { "uses" } else { "use" }
 }

@@ -4,10 +4,12 @@ use kontiki_api::object::list;
 use serde_json::Value;
 
 use super::Violation;
-use crate::pod_security_standards::pod::{PodParts, Values, named, quoted, security};
+use crate::pod_security_standards::pod::{
+    PodParts, SortedValues, noun_with_names, quoted, security_context_field,
+};
 
 /// The capabilities that `baseline` allows containers to add.
-const ADDABLE: [&str; 13] = [
+const BASELINE_CAPABILITIES: [&str; 13] = [
     "AUDIT_WRITE",
     "CHOWN",
     "DAC_OVERRIDE",
@@ -26,34 +28,38 @@ const ADDABLE: [&str; 13] = [
 const NET_BIND_SERVICE: &str = "NET_BIND_SERVICE";
 
 pub(super) fn privileged(pod: PodParts<'_>) -> Option<Violation> {
-    let names = pod.containers_where(|c| security(c, &["privileged"]) == Some(&Value::Bool(true)));
+    let names = pod.container_names_where(|c| {
+        security_context_field(c, &["privileged"]) == Some(&Value::Bool(true))
+    });
     (!names.is_empty()).then(|| Violation {
         reason: "privileged",
         detail: format!(
             "{} must not set securityContext.privileged=true",
-            named("container", &names)
+            noun_with_names("container", &names)
         ),
     })
 }
 
 pub(super) fn escalation(pod: PodParts<'_>) -> Option<Violation> {
-    let is_off =
-        |c: &Value| security(c, &["allowPrivilegeEscalation"]) == Some(&Value::Bool(false));
-    let names = pod.containers_where(|c| !is_off(c));
+    let is_off = |c: &Value| {
+        security_context_field(c, &["allowPrivilegeEscalation"]) == Some(&Value::Bool(false))
+    };
+    let names = pod.container_names_where(|c| !is_off(c));
     (!names.is_empty()).then(|| Violation {
         reason: "allowPrivilegeEscalation != false",
         detail: format!(
             "{} must set securityContext.allowPrivilegeEscalation=false",
-            named("container", &names)
+            noun_with_names("container", &names)
         ),
     })
 }
 
 /// The containers that add capabilities beyond those allowed, as text.
 fn forbidden_additions(pod: PodParts<'_>, allowed: &[&str]) -> Option<String> {
-    let mut forbidden = Values::new();
-    let names = pod.containers_where(|c| {
-        let added = security(c, &["capabilities"]).map_or(&[][..], |all| list(all, &["add"]));
+    let mut forbidden = SortedValues::new();
+    let names = pod.container_names_where(|c| {
+        let added =
+            security_context_field(c, &["capabilities"]).map_or(&[][..], |all| list(all, &["add"]));
         let added = added.iter().filter_map(Value::as_str);
         let others: Vec<&str> = added.filter(|name| !allowed.contains(name)).collect();
         forbidden.extend(&others);
@@ -62,14 +68,14 @@ fn forbidden_additions(pod: PodParts<'_>, allowed: &[&str]) -> Option<String> {
     (!names.is_empty()).then(|| {
         format!(
             "{} must not include {} in securityContext.capabilities.add",
-            named("container", &names),
+            noun_with_names("container", &names),
             quoted(forbidden)
         )
     })
 }
 
 pub(super) fn baseline_capabilities(pod: PodParts<'_>) -> Option<Violation> {
-    forbidden_additions(pod, &ADDABLE).map(|detail| Violation {
+    forbidden_additions(pod, &BASELINE_CAPABILITIES).map(|detail| Violation {
         reason: "non-default capabilities",
         detail,
     })
@@ -78,12 +84,12 @@ pub(super) fn baseline_capabilities(pod: PodParts<'_>) -> Option<Violation> {
 /// Checks that containers drop all capabilities, and add none but `NET_BIND_SERVICE`.
 pub(super) fn restricted_capabilities(pod: PodParts<'_>) -> Option<Violation> {
     let drops_all = |c: &Value| {
-        security(c, &["capabilities"])
+        security_context_field(c, &["capabilities"])
             .is_some_and(|all| list(all, &["drop"]).iter().any(|name| name == "ALL"))
     };
-    let names = pod.containers_where(|c| !drops_all(c));
+    let names = pod.container_names_where(|c| !drops_all(c));
     let not_dropped = (!names.is_empty()).then(|| {
-        let names = named("container", &names);
+        let names = noun_with_names("container", &names);
         format!("{names} must set securityContext.capabilities.drop=[\"ALL\"]")
     });
     let added = forbidden_additions(pod, &[NET_BIND_SERVICE]);
@@ -95,9 +101,9 @@ pub(super) fn restricted_capabilities(pod: PodParts<'_>) -> Option<Violation> {
 }
 
 pub(super) fn proc_mount(pod: PodParts<'_>) -> Option<Violation> {
-    let mut forbidden = Values::new();
-    let names = pod.containers_where(|c| {
-        let mount = security(c, &["procMount"]).and_then(Value::as_str);
+    let mut forbidden = SortedValues::new();
+    let names = pod.container_names_where(|c| {
+        let mount = security_context_field(c, &["procMount"]).and_then(Value::as_str);
         let mount = mount.filter(|m| *m != "Default");
         forbidden.extend(mount);
         mount.is_some()
@@ -106,7 +112,7 @@ pub(super) fn proc_mount(pod: PodParts<'_>) -> Option<Violation> {
         reason: "procMount",
         detail: format!(
             "{} must not set securityContext.procMount to {}",
-            named("container", &names),
+            noun_with_names("container", &names),
             quoted(forbidden)
         ),
     })

@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 
 use super::Violation;
 use crate::pod_security_standards::pod::{
-    PodParts, Values, describe_violators, named, plural, quoted, security,
+    PodParts, SortedValues, describe_violators, noun_with_names, plural, quoted,
+    security_context_field,
 };
 
 /// The allowed SELinux types. The last one is allowed since v1.31.
@@ -26,8 +27,8 @@ fn annotations(pod: PodParts<'_>) -> Option<&Map<String, Value>> {
 }
 
 /// The type of a profile, if the profile is set.
-fn profile<'a>(holder: &'a Value, key: &str) -> Option<&'a str> {
-    security(holder, &[key]).map(|p| text(p, &["type"]))
+fn profile_type<'a>(spec_or_container: &'a Value, key: &str) -> Option<&'a str> {
+    security_context_field(spec_or_container, &[key]).map(|p| text(p, &["type"]))
 }
 
 /// Whether a profile of this type confines the container.
@@ -36,14 +37,15 @@ fn is_confined(kind: &str) -> bool {
 }
 
 pub(super) fn app_armor(pod: PodParts<'_>) -> Option<Violation> {
-    let mut values = Values::new();
-    let mut is_bad = |holder| {
-        let kind = profile(holder, "appArmorProfile").filter(|kind| !is_confined(kind));
+    let mut values = SortedValues::new();
+    let mut is_bad = |spec_or_container| {
+        let kind =
+            profile_type(spec_or_container, "appArmorProfile").filter(|kind| !is_confined(kind));
         values.extend(kind);
         kind.is_some()
     };
     let is_pod_bad = is_bad(pod.spec);
-    let containers = pod.containers_where(is_bad);
+    let containers = pod.container_names_where(is_bad);
     let is_allowed =
         |v: &str| v.is_empty() || v == "runtime/default" || v.starts_with("localhost/");
     let annotated = annotations(pod)
@@ -76,9 +78,9 @@ pub(super) fn app_armor(pod: PodParts<'_>) -> Option<Violation> {
 }
 
 pub(super) fn selinux(pod: PodParts<'_>, types: &[&str]) -> Option<Violation> {
-    let (mut forbidden, mut sets_user, mut sets_role) = (Values::new(), false, false);
-    let mut is_bad = |holder| {
-        let Some(options) = security(holder, &["seLinuxOptions"]) else {
+    let (mut forbidden, mut sets_user, mut sets_role) = (SortedValues::new(), false, false);
+    let mut is_bad = |spec_or_container| {
+        let Some(options) = security_context_field(spec_or_container, &["seLinuxOptions"]) else {
             return false;
         };
         let [kind, user, role] = ["type", "user", "role"].map(|key| text(options, &[key]));
@@ -89,10 +91,10 @@ pub(super) fn selinux(pod: PodParts<'_>, types: &[&str]) -> Option<Violation> {
         has_bad_type || !user.is_empty() || !role.is_empty()
     };
     let is_pod_bad = is_bad(pod.spec);
-    let containers = pod.containers_where(is_bad);
+    let containers = pod.container_names_where(is_bad);
     let violators = describe_violators(is_pod_bad, &containers)?;
     let forbidden: Vec<&str> = forbidden.into_iter().collect();
-    let kinds = (!forbidden.is_empty()).then(|| named("type", &forbidden));
+    let kinds = (!forbidden.is_empty()).then(|| noun_with_names("type", &forbidden));
     let user = sets_user.then(|| "user may not be set".to_owned());
     let role = sets_role.then(|| "role may not be set".to_owned());
     let forbidden_values: Vec<String> = kinds.into_iter().chain(user).chain(role).collect();
@@ -135,14 +137,14 @@ pub(super) fn seccomp_annotations(pod: PodParts<'_>) -> Option<Violation> {
 const SECCOMP: &str = "seccompProfile";
 
 pub(super) fn seccomp(pod: PodParts<'_>) -> Option<Violation> {
-    let mut values = Values::new();
-    let mut is_bad = |holder| {
-        let kind = profile(holder, SECCOMP).filter(|kind| !is_confined(kind));
+    let mut values = SortedValues::new();
+    let mut is_bad = |spec_or_container| {
+        let kind = profile_type(spec_or_container, SECCOMP).filter(|kind| !is_confined(kind));
         values.extend(kind);
         kind.is_some()
     };
     let is_pod_bad = is_bad(pod.spec);
-    let containers = pod.containers_where(is_bad);
+    let containers = pod.container_names_where(is_bad);
     let violators = describe_violators(is_pod_bad, &containers)?;
     Some(Violation {
         reason: SECCOMP,
@@ -158,13 +160,13 @@ pub(super) fn required_seccomp(pod: PodParts<'_>) -> Option<Violation> {
     if let Some(violation) = seccomp(pod) {
         return Some(violation);
     }
-    let is_missing = |holder: &Value| profile(holder, SECCOMP).is_none();
-    let names = pod.containers_where(|c| is_missing(c) && is_missing(pod.spec));
+    let is_missing = |spec_or_container: &Value| profile_type(spec_or_container, SECCOMP).is_none();
+    let names = pod.container_names_where(|c| is_missing(c) && is_missing(pod.spec));
     (!names.is_empty()).then(|| Violation {
         reason: SECCOMP,
         detail: format!(
             "pod or {} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"",
-            named("container", &names)
+            noun_with_names("container", &names)
         ),
     })
 }

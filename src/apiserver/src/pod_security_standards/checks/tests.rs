@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-fn check(level: Level, version: Version, pod: &Value) -> String {
+fn violations(level: Level, version: Version, pod: &Value) -> String {
     evaluate(
         LevelVersion { level, version },
         &pod["metadata"],
@@ -14,12 +14,12 @@ fn check(level: Level, version: Version, pod: &Value) -> String {
 }
 
 /// Returns the violations of `baseline` in the latest version.
-fn baseline(spec: &Value) -> String {
-    check(Level::Baseline, Version::Latest, &json!({ "spec": spec }))
+fn baseline_violations(spec: &Value) -> String {
+    violations(Level::Baseline, Version::Latest, &json!({ "spec": spec }))
 }
 
 /// A pod that `restricted` allows, with additional fields in its spec and in its container.
-fn confined(spec: Value, container: Value) -> Value {
+fn restricted_pod(spec: Value, container: Value) -> Value {
     let mut pod = json!({"spec": {
         "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
         "containers": [{"name": "a", "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}}}],
@@ -36,21 +36,21 @@ fn confined(spec: Value, container: Value) -> Value {
 }
 
 #[test]
-fn restricted_names_everything_that_a_plain_pod_lacks() {
+fn restricted_reports_every_setting_that_a_default_pod_lacks() {
     let pod = json!({"spec": {"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}});
     assert_eq!(
-        check(Level::Restricted, Version::Latest, &pod),
+        violations(Level::Restricted, Version::Latest, &pod),
         "allowPrivilegeEscalation != false (containers \"i\", \"a\" must set securityContext.allowPrivilegeEscalation=false), \
          unrestricted capabilities (containers \"i\", \"a\" must set securityContext.capabilities.drop=[\"ALL\"]), \
          runAsNonRoot != true (pod or containers \"i\", \"a\" must set securityContext.runAsNonRoot=true), \
          seccompProfile (pod or containers \"i\", \"a\" must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\")"
     );
-    assert_eq!(check(Level::Baseline, Version::Latest, &pod), "");
+    assert_eq!(violations(Level::Baseline, Version::Latest, &pod), "");
     assert_eq!(
-        check(
+        violations(
             Level::Restricted,
             Version::Latest,
-            &confined(json!({}), json!({}))
+            &restricted_pod(json!({}), json!({}))
         ),
         ""
     );
@@ -90,16 +90,17 @@ fn baseline_refuses_access_to_the_node() {
              seccompProfile (pod must not set securityContext.seccompProfile.type to \"Unconfined\")",
         ),
     ] {
-        assert_eq!(baseline(&spec), refusal, "{spec}");
+        assert_eq!(baseline_violations(&spec), refusal, "{spec}");
     }
 }
 
 #[test]
 fn versions_decide_what_is_checked() {
-    let unmasked = confined(json!({"hostUsers": false}), json!({}));
+    let unmasked = restricted_pod(json!({"hostUsers": false}), json!({}));
     let mut unmasked = unmasked;
     unmasked["spec"]["containers"][0]["securityContext"]["procMount"] = "Unmasked".into();
-    let refuses = |level, minor, pod: &Value| !check(level, Version::Minor(minor), pod).is_empty();
+    let refuses =
+        |level, minor, pod: &Value| !violations(level, Version::Minor(minor), pod).is_empty();
     assert!(refuses(Level::Baseline, 34, &unmasked));
     assert!(
         !refuses(Level::Baseline, 35, &unmasked),
@@ -117,9 +118,9 @@ fn versions_decide_what_is_checked() {
 #[test]
 fn restricted_allows_few_types_of_volumes() {
     let volumes = json!([{"name": "s", "secret": {}}, {"name": "h", "hostPath": {}}, {"name": "n", "nfs": {}}]);
-    let pod = confined(json!({ "volumes": volumes }), json!({}));
+    let pod = restricted_pod(json!({ "volumes": volumes }), json!({}));
     assert_eq!(
-        check(Level::Restricted, Version::Latest, &pod),
+        violations(Level::Restricted, Version::Latest, &pod),
         "restricted volume types (volumes \"h\", \"n\" use restricted volume types \"hostPath\", \"nfs\")"
     );
 }

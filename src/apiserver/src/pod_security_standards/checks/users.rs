@@ -3,10 +3,12 @@
 use serde_json::Value;
 
 use super::{CheckFn, Violation};
-use crate::pod_security_standards::pod::{PodParts, describe_violators, named, security};
+use crate::pod_security_standards::pod::{
+    PodParts, describe_violators, noun_with_names, security_context_field,
+};
 
 /// Skips a check for pods with a user namespace, whose root is an unprivileged user of the node.
-pub(super) fn unless_in_user_namespace(pod: PodParts<'_>, check: CheckFn) -> Option<Violation> {
+pub(super) fn skip_for_user_namespace_pods(pod: PodParts<'_>, check: CheckFn) -> Option<Violation> {
     if pod.has_user_namespace() {
         None
     } else {
@@ -14,8 +16,10 @@ pub(super) fn unless_in_user_namespace(pod: PodParts<'_>, check: CheckFn) -> Opt
     }
 }
 
-pub(super) fn non_root(pod: PodParts<'_>) -> Option<Violation> {
-    let setting = |holder: &Value| security(holder, &["runAsNonRoot"]).and_then(Value::as_bool);
+pub(super) fn run_as_non_root(pod: PodParts<'_>) -> Option<Violation> {
+    let setting = |spec_or_container: &Value| {
+        security_context_field(spec_or_container, &["runAsNonRoot"]).and_then(Value::as_bool)
+    };
     let violation = |detail| {
         Some(Violation {
             reason: "runAsNonRoot != true",
@@ -23,26 +27,27 @@ pub(super) fn non_root(pod: PodParts<'_>) -> Option<Violation> {
         })
     };
     let pod_setting = setting(pod.spec);
-    let allowing_root = pod.containers_where(|c| setting(c) == Some(false));
+    let allowing_root = pod.container_names_where(|c| setting(c) == Some(false));
     if let Some(violators) = describe_violators(pod_setting == Some(false), &allowing_root) {
         return violation(format!(
             "{violators} must not set securityContext.runAsNonRoot=false"
         ));
     }
-    let unset = pod.containers_where(|c| setting(c).is_none() && pod_setting.is_none());
+    let unset = pod.container_names_where(|c| setting(c).is_none() && pod_setting.is_none());
     if unset.is_empty() {
         return None;
     }
-    let names = named("container", &unset);
+    let names = noun_with_names("container", &unset);
     violation(format!(
         "pod or {names} must set securityContext.runAsNonRoot=true"
     ))
 }
 
-pub(super) fn root(pod: PodParts<'_>) -> Option<Violation> {
-    let is_root =
-        |holder: &Value| security(holder, &["runAsUser"]).and_then(Value::as_i64) == Some(0);
-    let violators = describe_violators(is_root(pod.spec), &pod.containers_where(is_root))?;
+pub(super) fn run_as_user(pod: PodParts<'_>) -> Option<Violation> {
+    let is_root = |spec_or_container: &Value| {
+        security_context_field(spec_or_container, &["runAsUser"]).and_then(Value::as_i64) == Some(0)
+    };
+    let violators = describe_violators(is_root(pod.spec), &pod.container_names_where(is_root))?;
     Some(Violation {
         reason: "runAsUser=0",
         detail: format!("{violators} must not set runAsUser=0"),

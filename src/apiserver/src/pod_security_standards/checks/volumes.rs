@@ -4,8 +4,8 @@ use kontiki_api::object::{list, text};
 use serde_json::Value;
 
 use super::Violation;
-use super::host::uses;
-use crate::pod_security_standards::pod::{PodParts, Values, named, plural, quoted};
+use super::host::use_or_uses;
+use crate::pod_security_standards::pod::{PodParts, SortedValues, noun_with_names, plural, quoted};
 
 /// The types that `restricted` allows.
 const ALLOWED: [&str; 9] = [
@@ -27,28 +27,31 @@ fn type_of(volume: &Value) -> &str {
     types.next().map_or("unknown", |(key, _)| key)
 }
 
-fn violating<'a>(pod: PodParts<'a>, is_bad: impl Fn(&str) -> bool) -> (Vec<&'a str>, Values<'a>) {
+fn violating_names_and_types<'a>(
+    pod: PodParts<'a>,
+    is_bad: impl Fn(&str) -> bool,
+) -> (Vec<&'a str>, SortedValues<'a>) {
     let all = list(pod.spec, &["volumes"]).iter();
     let bad = all.filter(|v| is_bad(type_of(v)));
     bad.map(|v| (text(v, &["name"]), type_of(v))).unzip()
 }
 
 pub(super) fn host_path(pod: PodParts<'_>) -> Option<Violation> {
-    let (names, _) = violating(pod, |kind| kind == "hostPath");
+    let (names, _) = violating_names_and_types(pod, |kind| kind == "hostPath");
     (!names.is_empty()).then(|| Violation {
         reason: "hostPath volumes",
-        detail: named("volume", &names),
+        detail: noun_with_names("volume", &names),
     })
 }
 
 pub(super) fn restricted(pod: PodParts<'_>) -> Option<Violation> {
-    let (names, types) = violating(pod, |kind| !ALLOWED.contains(&kind));
+    let (names, types) = violating_names_and_types(pod, |kind| !ALLOWED.contains(&kind));
     (!names.is_empty()).then(|| Violation {
         reason: "restricted volume types",
         detail: format!(
             "{} {} {} {}",
-            named("volume", &names),
-            uses(names.len()),
+            noun_with_names("volume", &names),
+            use_or_uses(names.len()),
             plural("restricted volume type", types.len()),
             quoted(types)
         ),

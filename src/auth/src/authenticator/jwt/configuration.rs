@@ -54,40 +54,40 @@ pub struct AuthenticationConfiguration {
 }
 
 impl AuthenticationConfiguration {
-    /// Reads a configuration in YAML or JSON. `own_issuers` are the URLs in tokens of service accounts, and cannot be configured.
+    /// Reads a configuration in YAML or JSON. `service_account_issuers` are the URLs in tokens of service accounts, and cannot be configured.
     ///
     /// # Errors
     /// It is malformed, or a field has a wrong value.
     pub fn parse(
         text: &str,
-        own_issuers: &[String],
+        service_account_issuers: &[String],
     ) -> Result<AuthenticationConfiguration, ConfigurationError> {
         let document: Document = serde_yaml_ng::from_str(text)?;
-        let mut check = Check::default();
-        check.header(&document);
+        let mut validator = ConfigurationValidator::default();
+        validator.check_type_meta(&document);
         let mut issuers = Vec::new();
         let (mut urls, mut discovery_urls) = (BTreeSet::new(), BTreeSet::new());
         if document.jwt.len() > ISSUERS_MAX {
             let detail = format!("must have at most {ISSUERS_MAX} items");
-            check.add(ErrorKind::TooMany, &Path::new("jwt"), None, &detail);
-            return Err(ConfigurationError::Invalid(check.errors));
+            validator.add(ErrorKind::TooMany, &Path::new("jwt"), None, &detail);
+            return Err(ConfigurationError::Invalid(validator.errors));
         }
         for (i, fields) in document.jwt.into_iter().enumerate() {
             let path = Path::new("jwt").index(i);
             let issuer_path = path.child("issuer");
             if !urls.insert(fields.issuer.url.clone()) {
-                check.duplicate(&issuer_path.child("url"), &fields.issuer.url);
+                validator.duplicate(&issuer_path.child("url"), &fields.issuer.url);
             }
             if let Some(url) = &fields.issuer.discovery_url
                 && !discovery_urls.insert(url.clone())
             {
-                check.duplicate(&issuer_path.child("discoveryURL"), url);
+                validator.duplicate(&issuer_path.child("discoveryURL"), url);
             }
-            issuers.extend(check.issuer(&path, fields, own_issuers));
+            issuers.extend(validator.parse_issuer(&path, fields, service_account_issuers));
         }
-        let anonymous = check.anonymous(document.anonymous);
-        if !check.errors.is_empty() {
-            return Err(ConfigurationError::Invalid(check.errors));
+        let anonymous = validator.parse_anonymous(document.anonymous);
+        if !validator.errors.is_empty() {
+            return Err(ConfigurationError::Invalid(validator.errors));
         }
         Ok(AuthenticationConfiguration { issuers, anonymous })
     }
@@ -95,11 +95,11 @@ impl AuthenticationConfiguration {
 
 /// Collects the errors of a configuration.
 #[derive(Default)]
-struct Check {
+struct ConfigurationValidator {
     errors: Vec<Error>,
 }
 
-impl Check {
+impl ConfigurationValidator {
     fn add(&mut self, kind: ErrorKind, path: &Path, value: Option<&str>, detail: &str) {
         let value = value.map(serde_json::Value::from);
         let error = Error::new(kind, path, value.as_ref(), detail);
@@ -118,7 +118,7 @@ impl Check {
         self.add(ErrorKind::Duplicate, path, Some(value), "");
     }
 
-    fn header(&mut self, document: &Document) {
+    fn check_type_meta(&mut self, document: &Document) {
         if !API_VERSIONS.contains(&document.api_version.as_str()) {
             let error = Error::not_supported(
                 &Path::new("apiVersion"),
@@ -133,7 +133,7 @@ impl Check {
         }
     }
 
-    fn anonymous(&mut self, fields: Option<AnonymousFields>) -> AnonymousAccess {
+    fn parse_anonymous(&mut self, fields: Option<AnonymousFields>) -> AnonymousAccess {
         let Some(fields) = fields else {
             return AnonymousAccess::Allowed;
         };
@@ -151,20 +151,30 @@ impl Check {
     }
 
     /// The issuer; `None` if it has errors.
-    fn issuer(&mut self, path: &Path, fields: JwtFields, own_issuers: &[String]) -> Option<Issuer> {
+    fn parse_issuer(
+        &mut self,
+        path: &Path,
+        fields: JwtFields,
+        service_account_issuers: &[String],
+    ) -> Option<Issuer> {
         let errors_before = self.errors.len();
-        self.source(&path.child("issuer"), &fields.issuer, own_issuers);
+        self.check_issuer_fields(
+            &path.child("issuer"),
+            &fields.issuer,
+            service_account_issuers,
+        );
         let rules_path = path.child("claimValidationRules");
         let (required_claims, claim_rules) =
-            self.claim_rules(&rules_path, fields.claim_validation_rules);
+            self.parse_claim_rules(&rules_path, fields.claim_validation_rules);
         let (mappings_path, mappings) = (path.child("claimMappings"), fields.claim_mappings);
         // The last argument says whether a claim needs a `prefix`.
-        let username = self.mapping(&mappings_path.child("username"), mappings.username, true);
-        let groups = self.mapping(&mappings_path.child("groups"), mappings.groups, true);
-        let uid = self.mapping(&mappings_path.child("uid"), mappings.uid, false);
-        let extra = self.extra(&mappings_path.child("extra"), mappings.extra);
+        let username =
+            self.parse_mapping(&mappings_path.child("username"), mappings.username, true);
+        let groups = self.parse_mapping(&mappings_path.child("groups"), mappings.groups, true);
+        let uid = self.parse_mapping(&mappings_path.child("uid"), mappings.uid, false);
+        let extra = self.parse_extra(&mappings_path.child("extra"), mappings.extra);
         let rules_path = path.child("userValidationRules");
-        let user_rules = self.user_rules(&rules_path, fields.user_validation_rules);
+        let user_rules = self.parse_user_rules(&rules_path, fields.user_validation_rules);
         if username.is_none() && self.errors.len() == errors_before {
             self.required(
                 &mappings_path.child("username"),
@@ -205,27 +215,32 @@ impl Check {
         })
     }
 
-    fn source(&mut self, path: &Path, issuer: &IssuerFields, own_issuers: &[String]) {
+    fn check_issuer_fields(
+        &mut self,
+        path: &Path,
+        issuer: &IssuerFields,
+        service_account_issuers: &[String],
+    ) {
         let url_path = path.child("url");
         if issuer.url.is_empty() {
             self.required(&url_path, "");
         } else {
-            if own_issuers.contains(&issuer.url) {
-                let disallowed = own_issuers.join(" ");
+            if service_account_issuers.contains(&issuer.url) {
+                let disallowed = service_account_issuers.join(" ");
                 let detail =
                     format!("URL must not overlap with disallowed issuers: [{disallowed}]");
                 self.invalid(&url_path, &issuer.url, &detail);
             }
-            self.url(&url_path, &issuer.url);
+            self.check_url(&url_path, &issuer.url);
         }
         if let Some(url) = issuer.discovery_url.as_deref().filter(|u| !u.is_empty()) {
             let field_path = path.child("discoveryURL");
             if url.trim_end_matches('/') == issuer.url.trim_end_matches('/') {
                 self.invalid(&field_path, url, "discoveryURL must be different from URL");
             }
-            self.url(&field_path, url);
+            self.check_url(&field_path, url);
         }
-        self.audiences(path, issuer);
+        self.check_audiences(path, issuer);
         let ca = &issuer.certificate_authority;
         if !ca.is_empty()
             && let Err(e) = kontiki_pki::tls::certificates(ca)
@@ -235,7 +250,7 @@ impl Check {
         }
     }
 
-    fn audiences(&mut self, path: &Path, issuer: &IssuerFields) {
+    fn check_audiences(&mut self, path: &Path, issuer: &IssuerFields) {
         let (field_path, audiences) = (path.child("audiences"), &issuer.audiences);
         if audiences.is_empty() {
             self.required(
@@ -269,7 +284,7 @@ impl Check {
         }
     }
 
-    fn url(&mut self, path: &Path, url: &str) {
+    fn check_url(&mut self, path: &Path, url: &str) {
         let (before_fragment, fragment) = url.split_once('#').unwrap_or((url, ""));
         let uri = match before_fragment.parse::<Uri>() {
             Ok(uri) => uri,
@@ -292,7 +307,7 @@ impl Check {
     }
 
     /// Compiles a CEL expression over `variable`, or records its error. With `is_rule` its result must be a bool.
-    fn expression(
+    fn compile_expression(
         &mut self,
         path: &Path,
         variable: &str,
@@ -306,7 +321,7 @@ impl Check {
     }
 
     /// Parses the claim or expression for a user attribute; `None` if neither is set. With `is_prefixed`, a claim requires a `prefix`.
-    fn mapping(
+    fn parse_mapping(
         &mut self,
         path: &Path,
         fields: MappingFields,
@@ -324,7 +339,7 @@ impl Check {
                     self.invalid(&path.child("prefix"), prefix, detail);
                 }
                 let expression_path = path.child("expression");
-                self.expression(&expression_path, "claims", &fields.expression, false)
+                self.compile_expression(&expression_path, "claims", &fields.expression, false)
                     .map(Mapping::Expression)
             }
             (false, true) => {
@@ -343,11 +358,11 @@ impl Check {
         }
     }
 
-    fn extra(&mut self, path: &Path, extra: Vec<ExtraFields>) -> Vec<(String, Expression)> {
+    fn parse_extra(&mut self, path: &Path, extra: Vec<ExtraFields>) -> Vec<(String, Expression)> {
         let (mut seen, mut compiled) = (BTreeSet::new(), Vec::new());
         for (i, entry) in extra.into_iter().enumerate() {
             let field_path = path.index(i);
-            self.extra_key(&field_path.child("key"), &entry.key);
+            self.check_extra_key(&field_path.child("key"), &entry.key);
             if !seen.insert(entry.key.clone()) {
                 self.duplicate(&field_path.child("key"), &entry.key);
                 continue;
@@ -357,13 +372,14 @@ impl Check {
                 self.required(&field_path, "");
                 continue;
             }
-            let expression = self.expression(&field_path, "claims", &entry.value_expression, false);
+            let expression =
+                self.compile_expression(&field_path, "claims", &entry.value_expression, false);
             compiled.extend(expression.map(|x| (entry.key, x)));
         }
         compiled
     }
 
-    fn extra_key(&mut self, path: &Path, key: &str) {
+    fn check_extra_key(&mut self, path: &Path, key: &str) {
         let Some((domain, _)) = key
             .split_once('/')
             .filter(|(d, p)| !d.is_empty() && !p.is_empty())
@@ -389,7 +405,7 @@ impl Check {
     }
 
     /// The required claims, and the rules with expressions.
-    fn claim_rules(
+    fn parse_claim_rules(
         &mut self,
         path: &Path,
         rules: Vec<ClaimRuleFields>,
@@ -432,7 +448,8 @@ impl Check {
                         self.duplicate(&rule_path, &rule.expression);
                         continue;
                     }
-                    let expression = self.expression(&rule_path, "claims", &rule.expression, true);
+                    let expression =
+                        self.compile_expression(&rule_path, "claims", &rule.expression, true);
                     compiled.extend(expression.map(|expression| Rule {
                         expression,
                         message: rule.message,
@@ -443,7 +460,7 @@ impl Check {
         (claims, compiled)
     }
 
-    fn user_rules(&mut self, path: &Path, rules: Vec<UserRuleFields>) -> Vec<Rule> {
+    fn parse_user_rules(&mut self, path: &Path, rules: Vec<UserRuleFields>) -> Vec<Rule> {
         let (mut seen, mut compiled) = (BTreeSet::new(), Vec::new());
         for (i, rule) in rules.into_iter().enumerate() {
             let rule_path = path.index(i).child("expression");
@@ -455,7 +472,7 @@ impl Check {
                 self.duplicate(&rule_path, &rule.expression);
                 continue;
             }
-            let expression = self.expression(&rule_path, "user", &rule.expression, true);
+            let expression = self.compile_expression(&rule_path, "user", &rule.expression, true);
             compiled.extend(expression.map(|expression| Rule {
                 expression,
                 message: rule.message,

@@ -4,7 +4,7 @@ use kontiki_api::object;
 use kontiki_api::user::{CREDENTIAL_ID, UserInfo};
 use serde_json::Value;
 
-use super::mapping::{Expression, Rule, texts};
+use super::mapping::{Expression, Rule, to_string_list};
 
 /// The location of an issuer's discovery document and keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Issuer {
     /// # Errors
     /// The token has none of the accepted audiences.
     pub(super) fn check_audience(&self, claims: &Value) -> Result<(), String> {
-        let audiences = texts(claims.get("aud").unwrap_or(&Value::Null))?;
+        let audiences = to_string_list(claims.get("aud").unwrap_or(&Value::Null))?;
         let is_accepted = audiences.iter().any(|a| self.audiences.contains(a));
         is_accepted.then_some(()).ok_or_else(|| {
             let expected = &self.audiences;
@@ -61,9 +61,9 @@ impl Issuer {
     ///
     /// # Errors
     /// A claim is missing, or a rule does not hold.
-    pub(super) fn user(&self, claims: &Value) -> Result<UserInfo, String> {
+    pub(super) fn user_from_claims(&self, claims: &Value) -> Result<UserInfo, String> {
         let mut user = UserInfo {
-            name: self.username.text(claims)?,
+            name: self.username.evaluate_string(claims)?,
             groups: self.groups(claims)?,
             ..UserInfo::default()
         };
@@ -71,7 +71,7 @@ impl Issuer {
             return Err("oidc: the username is empty".into());
         }
         if let Some(uid) = &self.uid {
-            user.uid = uid.text(claims)?;
+            user.uid = uid.evaluate_string(claims)?;
         }
         let id = object::text(claims, &["jti"]);
         if !id.is_empty() {
@@ -79,7 +79,7 @@ impl Issuer {
             user.extra.push((CREDENTIAL_ID.to_owned(), id));
         }
         for (key, expression) in &self.extra {
-            let values = expression.texts("claims", claims)?;
+            let values = expression.evaluate_strings("claims", claims)?;
             if !values.is_empty() {
                 user.extra.push((key.clone(), values));
             }
@@ -104,9 +104,9 @@ impl Issuer {
     fn groups(&self, claims: &Value) -> Result<Vec<String>, String> {
         match &self.groups {
             None => Ok(Vec::new()),
-            Some(Mapping::Expression(e)) => e.texts("claims", claims),
+            Some(Mapping::Expression(e)) => e.evaluate_strings("claims", claims),
             Some(Mapping::Claim { name, prefix }) => {
-                let groups = texts(claims.get(name).unwrap_or(&Value::Null))?;
+                let groups = to_string_list(claims.get(name).unwrap_or(&Value::Null))?;
                 Ok(groups.iter().map(|g| format!("{prefix}{g}")).collect())
             }
         }
@@ -114,9 +114,9 @@ impl Issuer {
 }
 
 impl Mapping {
-    fn text(&self, claims: &Value) -> Result<String, String> {
+    fn evaluate_string(&self, claims: &Value) -> Result<String, String> {
         let (name, prefix) = match self {
-            Mapping::Expression(e) => return e.text("claims", claims),
+            Mapping::Expression(e) => return e.evaluate_string("claims", claims),
             Mapping::Claim { name, prefix } => (name, prefix),
         };
         let value = claims.get(name).and_then(Value::as_str);

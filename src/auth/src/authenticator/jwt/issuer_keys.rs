@@ -45,9 +45,9 @@ struct Fetcher {
     client: Arc<dyn DocumentClient>,
     keys: RwLock<Option<Arc<KeySet>>>,
     /// The time of the last fetch. Locked during a fetch, so that concurrent callers share its result.
-    requested: Mutex<Option<Instant>>,
+    last_fetch: Mutex<Option<Instant>>,
     /// Counts successful requests.
-    fetched: watch::Sender<u64>,
+    fetch_count: watch::Sender<u64>,
 }
 
 impl IssuerKeys {
@@ -61,8 +61,8 @@ impl IssuerKeys {
             source: source.clone(),
             client: client.clone(),
             keys: RwLock::default(),
-            requested: Mutex::default(),
-            fetched: watch::Sender::new(0),
+            last_fetch: Mutex::default(),
+            fetch_count: watch::Sender::new(0),
         });
         let (tasks, task_fetcher) = (tasks.child(), fetcher.clone());
         let token = tasks.token().clone();
@@ -89,8 +89,8 @@ impl IssuerKeys {
     }
 
     /// Waits until there are keys.
-    pub(super) async fn wait(&self) {
-        let mut fetched = self.fetcher.fetched.subscribe();
+    pub(super) async fn wait_for_first_fetch(&self) {
+        let mut fetched = self.fetcher.fetch_count.subscribe();
         // It fails only if the sender is dropped, which `self` holds.
         drop(fetched.wait_for(|n| *n > 0).await);
     }
@@ -101,12 +101,12 @@ impl IssuerKeys {
     /// The reason why the signature is not valid.
     pub(super) async fn verify(&self, jwt: &UnverifiedJwt<'_>) -> Result<(), String> {
         let keys = || self.fetcher.keys.read().clone();
-        let known = keys().ok_or("the keys of its issuer are not known yet")?;
-        if known.has_signed(jwt) {
+        let cached_keys = keys().ok_or("the keys of its issuer are not known yet")?;
+        if cached_keys.has_signed(jwt) {
             return Ok(());
         }
         self.fetcher.refresh().await?;
-        let is_valid = keys().is_some_and(|k| !Arc::ptr_eq(&k, &known) && k.has_signed(jwt));
+        let is_valid = keys().is_some_and(|k| !Arc::ptr_eq(&k, &cached_keys) && k.has_signed(jwt));
         is_valid
             .then_some(())
             .ok_or_else(|| "the signature matches none of the issuer's keys".into())
@@ -116,15 +116,15 @@ impl IssuerKeys {
 impl Fetcher {
     /// Fetches the keys, unless they were fetched within [`RETRY_DELAY`].
     async fn refresh(&self) -> Result<(), String> {
-        let mut requested = self.requested.lock().await;
-        if requested.is_some_and(|at| at.elapsed() < RETRY_DELAY) {
+        let mut last_fetch = self.last_fetch.lock().await;
+        if last_fetch.is_some_and(|at| at.elapsed() < RETRY_DELAY) {
             return Ok(());
         }
-        *requested = Some(Instant::now());
+        *last_fetch = Some(Instant::now());
         let fetched = tokio::time::timeout(FETCH_TIMEOUT, self.fetch()).await;
         let keys = fetched.map_err(|_| format!("no answer within {FETCH_TIMEOUT:?}"))??;
         *self.keys.write() = Some(Arc::new(keys));
-        self.fetched.send_modify(|n| *n += 1);
+        self.fetch_count.send_modify(|n| *n += 1);
         Ok(())
     }
 

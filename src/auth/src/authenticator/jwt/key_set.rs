@@ -23,10 +23,10 @@ struct PublicKey {
     id: String,
     /// The only algorithm that the key may be used with, or empty for any.
     algorithm: String,
-    material: Material,
+    material: PublicKeyMaterial,
 }
 
-enum Material {
+enum PublicKeyMaterial {
     Rsa {
         n: Vec<u8>,
         e: Vec<u8>,
@@ -73,7 +73,7 @@ impl PublicKey {
             return None;
         }
         let material = match text(key, &["kty"]) {
-            "RSA" => Material::Rsa {
+            "RSA" => PublicKeyMaterial::Rsa {
                 n: bytes("n")?,
                 e: bytes("e")?,
             },
@@ -85,7 +85,7 @@ impl PublicKey {
                 let (x, y) = (padded(bytes("x")?)?, padded(bytes("y")?)?);
                 // The first byte marks an uncompressed point (SEC 1).
                 let point = [vec![4], x, y].concat();
-                Material::Ec { curve, point }
+                PublicKeyMaterial::Ec { curve, point }
             }
             _ => return None,
         };
@@ -101,11 +101,11 @@ impl PublicKey {
             return false;
         }
         match &self.material {
-            Material::Rsa { n, e } => rsa_parameters(algorithm).is_some_and(|p| {
+            PublicKeyMaterial::Rsa { n, e } => rsa_parameters(algorithm).is_some_and(|p| {
                 let key = RsaPublicKeyComponents { n, e };
                 key.verify(p, message, signature).is_ok()
             }),
-            Material::Ec { curve, point } => {
+            PublicKeyMaterial::Ec { curve, point } => {
                 let algorithm = match (algorithm, curve.as_str()) {
                     ("ES256", "P-256") => &ECDSA_P256_SHA256_FIXED,
                     ("ES384", "P-384") => &ECDSA_P384_SHA384_FIXED,

@@ -48,7 +48,7 @@ impl Expression {
         source: &str,
         is_rule: bool,
     ) -> Result<Expression, String> {
-        let environment = Environment::new().with(variable, declaration(variable).clone());
+        let environment = Environment::new().with_variable(variable, declaration(variable).clone());
         let program = Program::compile(&environment, source);
         let program = program.map_err(|e| format!("compilation failed: {e}"))?;
         if is_rule && *program.result_type() != Type::Bool {
@@ -62,7 +62,7 @@ impl Expression {
 
     /// Whether the expression reads this claim.
     pub(super) fn reads_claim(&self, name: &str) -> bool {
-        self.program.selects("claims", name)
+        self.program.selects_field("claims", name)
     }
 
     fn evaluate(&self, variable: &str, value: &Value) -> Result<Value, String> {
@@ -82,7 +82,7 @@ impl Expression {
     ///
     /// # Errors
     /// The evaluation fails, or its result is not a string.
-    pub(super) fn text(&self, variable: &str, value: &Value) -> Result<String, String> {
+    pub(super) fn evaluate_string(&self, variable: &str, value: &Value) -> Result<String, String> {
         match self.evaluate(variable, value)? {
             Value::String(text) => Ok(text),
             _ => Err(format!("oidc: {}: it must return a string", self.source)),
@@ -93,8 +93,12 @@ impl Expression {
     ///
     /// # Errors
     /// The evaluation fails, or its result has another type.
-    pub(super) fn texts(&self, variable: &str, value: &Value) -> Result<Vec<String>, String> {
-        let mut strings = texts(&self.evaluate(variable, value)?)
+    pub(super) fn evaluate_strings(
+        &self,
+        variable: &str,
+        value: &Value,
+    ) -> Result<Vec<String>, String> {
+        let mut strings = to_string_list(&self.evaluate(variable, value)?)
             .map_err(|why| format!("oidc: {}: {why}", self.source))?;
         strings.retain(|t| !t.is_empty());
         Ok(strings)
@@ -126,7 +130,7 @@ impl Rule {
 ///
 /// # Errors
 /// The value has another type.
-pub(super) fn texts(value: &Value) -> Result<Vec<String>, String> {
+pub(super) fn to_string_list(value: &Value) -> Result<Vec<String>, String> {
     let type_error = || "it must be a string or a list of strings".to_owned();
     match value {
         Value::Null => Ok(Vec::new()),

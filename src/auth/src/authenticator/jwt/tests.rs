@@ -43,11 +43,11 @@ impl TestKey {
     }
 
     /// A token with these claims, and with those that every token has.
-    fn token(&self, more: Value) -> String {
+    fn token(&self, extra_fields: Value) -> String {
         let now: Timestamp = NOW.parse().expect("a time");
         let mut claims =
             json!({"iss": URL, "aud": "kontiki", "sub": "jane", "exp": now.as_second() + 3600});
-        let fields = more.as_object().expect("an object").clone();
+        let fields = extra_fields.as_object().expect("an object").clone();
         claims.as_object_mut().expect("an object").extend(fields);
         let header = json!({"alg": "ES256", "kid": self.id});
         let parts = [header, claims].map(|p| BASE64.encode(p.to_string()));
@@ -109,7 +109,7 @@ impl Fixture {
         self.jwt.configure(configuration.expect("it is valid"));
     }
 
-    async fn user(&self, token: &str) -> Option<UserInfo> {
+    async fn authenticate(&self, token: &str) -> Option<UserInfo> {
         let user = self.jwt.authenticate_token(token).await;
         user.map(|u| u.expect("it is of a configured issuer")).ok()
     }
@@ -120,15 +120,15 @@ fn configuration(issuers: &[Value]) -> Value {
 }
 
 /// An issuer with these claim mappings and further fields.
-fn issuer(url: &str, mappings: Value, more: Value) -> Value {
+fn issuer(url: &str, mappings: Value, extra_fields: Value) -> Value {
     let mut issuer =
         json!({"issuer": {"url": url, "audiences": ["kontiki"]}, "claimMappings": mappings});
-    let fields = more.as_object().expect("an object").clone();
+    let fields = extra_fields.as_object().expect("an object").clone();
     issuer.as_object_mut().expect("an object").extend(fields);
     issuer
 }
 
-fn by_subject() -> Value {
+fn username_from_subject() -> Value {
     json!({"username": {"claim": "sub", "prefix": "login:"}})
 }
 
@@ -153,13 +153,13 @@ async fn claims_become_users() {
         }),
     )]);
     f.jwt.wait_for_keys().await;
-    let claims = |more: Value| {
+    let claims = |extra_fields: Value| {
         let mut claims = json!({"email": "jane@example.com", "hd": "example.com", "roles": ["dev", "ops"], "team": "blue", "jti": "7"});
-        let fields = more.as_object().expect("an object").clone();
+        let fields = extra_fields.as_object().expect("an object").clone();
         claims.as_object_mut().expect("an object").extend(fields);
         claims
     };
-    let jane = f.user(&key.token(claims(json!({})))).await;
+    let jane = f.authenticate(&key.token(claims(json!({})))).await;
     let jane = jane.expect("the token is valid");
     assert_eq!((jane.name.as_str(), jane.uid.as_str()), ("jane", "jane"));
     assert_eq!(jane.groups, ["login:dev", "login:ops", AUTHENTICATED]);
@@ -185,32 +185,39 @@ async fn claims_become_users() {
         json!({"exp": 1_700_000_000}),
     ] {
         let token = key.token(claims(wrong.clone()));
-        assert_eq!(f.user(&token).await, None, "{wrong}");
+        assert_eq!(f.authenticate(&token).await, None, "{wrong}");
     }
     let foreign = TestKey::new("a").token(claims(json!({})));
-    assert_eq!(f.user(&foreign).await, None, "another key of the same name");
+    assert_eq!(
+        f.authenticate(&foreign).await,
+        None,
+        "another key of the same name"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn new_keys_are_fetched_when_they_are_needed() {
     let (old, new) = (TestKey::new("old"), TestKey::new("new"));
     let f = Fixture::new(&old);
-    f.configure(&[issuer(URL, by_subject(), json!({}))]);
+    f.configure(&[issuer(URL, username_from_subject(), json!({}))]);
     f.jwt.wait_for_keys().await;
-    assert!(f.user(&old.token(json!({}))).await.is_some());
+    assert!(f.authenticate(&old.token(json!({}))).await.is_some());
     f.issuers.keys.lock().insert(URL, vec![new.jwk()]);
     let token = new.token(json!({}));
     assert_eq!(
-        f.user(&token).await,
+        f.authenticate(&token).await,
         None,
         "keys are not fetched again within the retry delay"
     );
     let requests = f.issuers.requests.load(Ordering::Relaxed);
     assert_eq!(requests, 2, "discovery and keys");
     tokio::time::advance(Duration::from_secs(10)).await;
-    assert_eq!(f.user(&token).await.expect("valid").name, "login:jane");
+    assert_eq!(
+        f.authenticate(&token).await.expect("valid").name,
+        "login:jane"
+    );
     f.clock.advance(VERIFIED_TTL);
-    assert_eq!(f.user(&old.token(json!({}))).await, None);
+    assert_eq!(f.authenticate(&old.token(json!({}))).await, None);
 }
 
 #[tokio::test(start_paused = true)]
@@ -219,15 +226,18 @@ async fn a_dead_issuer_delays_no_other_and_a_reload_keeps_keys() {
     let f = Fixture::new(&key);
     let dead = "https://dead.example.com";
     let both = [
-        issuer(dead, by_subject(), json!({})),
-        issuer(URL, by_subject(), json!({})),
+        issuer(dead, username_from_subject(), json!({})),
+        issuer(URL, username_from_subject(), json!({})),
     ];
     f.configure(&both[1..]);
     f.jwt.wait_for_keys().await;
     f.configure(&both);
     let started = tokio::time::Instant::now();
-    assert!(f.user(&key.token(json!({}))).await.is_some());
-    assert_eq!(f.user(&key.token(json!({ "iss": dead }))).await, None);
+    assert!(f.authenticate(&key.token(json!({}))).await.is_some());
+    assert_eq!(
+        f.authenticate(&key.token(json!({ "iss": dead }))).await,
+        None
+    );
     assert_eq!(started.elapsed(), Duration::ZERO);
     f.configure(&both[..1]);
     let unknown = f.jwt.authenticate_token(&key.token(json!({}))).await;
@@ -238,7 +248,7 @@ async fn a_dead_issuer_delays_no_other_and_a_reload_keeps_keys() {
 }
 
 #[test]
-fn errors_of_a_configuration_are_named() {
+fn configuration_errors_name_their_field() {
     let refused = |issuers: &[Value]| {
         let text = configuration(issuers).to_string();
         match AuthenticationConfiguration::parse(&text, &["https://own".into()]) {
@@ -247,25 +257,25 @@ fn errors_of_a_configuration_are_named() {
         }
     };
     let with = |mappings: Value| refused(&[issuer(URL, mappings, json!({}))]);
-    assert_eq!(with(by_subject()), "");
+    assert_eq!(with(username_from_subject()), "");
     for (text, want) in [
         (
-            refused(&[issuer("http://a", by_subject(), json!({}))]),
+            refused(&[issuer("http://a", username_from_subject(), json!({}))]),
             "jwt[0].issuer.url: Invalid value: \"http://a\": URL scheme must be https",
         ),
         (
-            refused(&[issuer("https://own", by_subject(), json!({}))]),
+            refused(&[issuer("https://own", username_from_subject(), json!({}))]),
             "URL must not overlap with disallowed issuers: [https://own]",
         ),
         (
             refused(&[
-                issuer(URL, by_subject(), json!({})),
-                issuer(URL, by_subject(), json!({})),
+                issuer(URL, username_from_subject(), json!({})),
+                issuer(URL, username_from_subject(), json!({})),
             ]),
             "jwt[1].issuer.url: Duplicate value: \"https://login.example.com\"",
         ),
         (
-            refused(&[issuer(URL, by_subject(), json!({"isuer": 1}))]),
+            refused(&[issuer(URL, username_from_subject(), json!({"isuer": 1}))]),
             "unknown field `isuer`",
         ),
         (
@@ -292,7 +302,7 @@ fn errors_of_a_configuration_are_named() {
         (
             refused(&[issuer(
                 URL,
-                by_subject(),
+                username_from_subject(),
                 json!({"claimValidationRules": [{"expression": "1"}]}),
             )]),
             "jwt[0].claimValidationRules[0].expression: Invalid value: \"1\": must evaluate to bool",

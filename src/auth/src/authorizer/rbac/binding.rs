@@ -76,7 +76,7 @@ impl RoleRef {
     }
 
     /// Upstream's message for a role that does not exist.
-    pub(super) fn not_found(&self) -> String {
+    pub(super) fn not_found_message(&self) -> String {
         let kind = self.kind().to_lowercase();
         format!("{kind}.rbac.authorization.k8s.io {:?} not found", self.name)
     }
@@ -111,7 +111,7 @@ impl Subject {
 
     fn matches(&self, user: &UserInfo) -> bool {
         if self.is_group {
-            user.is_in(&self.name)
+            user.is_in_group(&self.name)
         } else {
             user.name == *self.name
         }
@@ -133,7 +133,7 @@ impl Binding {
     }
 
     /// The reason for allowing a request through this binding, in upstream's wording.
-    pub fn reason(&self, user: &UserInfo) -> String {
+    pub fn allow_reason(&self, user: &UserInfo) -> String {
         let subject = self.subjects.iter().find(|s| s.matches(user));
         let (kind, name) = if self.namespace.is_empty() {
             ("ClusterRoleBinding", self.name.to_string())

@@ -45,9 +45,9 @@ pub fn objects() -> Vec<PolicyObject> {
             let last = objects
                 .last_mut()
                 .expect("an indented line follows the header line of an object");
-            add_line(&mut last.object, last.plural, &words);
+            add_rule_or_subject(&mut last.object, last.plural, &words);
         } else {
-            objects.push(parse_head(&words));
+            objects.push(parse_header_line(&words));
         }
     }
     let roles = TABLE.lines().filter_map(|l| l.strip_prefix("clusterrole "));
@@ -56,7 +56,7 @@ pub fn objects() -> Vec<PolicyObject> {
 }
 
 /// Parses the first line of an object.
-fn parse_head(words: &[&'static str]) -> PolicyObject {
+fn parse_header_line(words: &[&'static str]) -> PolicyObject {
     let (plural, namespace, name, rest) = match *words {
         ["clusterrole", name, ref rest @ ..] => ("clusterroles", "", name, rest),
         ["clusterrolebinding", name] => ("clusterrolebindings", "", name, &[][..]),
@@ -75,7 +75,7 @@ fn parse_head(words: &[&'static str]) -> PolicyObject {
             Some(("to", role)) => {
                 object["metadata"]["labels"][format!("{AGGREGATE_PREFIX}{role}")] = "true".into();
             }
-            Some(("from", role)) => selectors.push(selector(role)),
+            Some(("from", role)) => selectors.push(aggregation_selector(role)),
             _ => panic!("unknown role option {word}"),
         }
     }
@@ -92,14 +92,14 @@ fn parse_head(words: &[&'static str]) -> PolicyObject {
     }
 }
 
-fn selector(role: &str) -> Value {
+fn aggregation_selector(role: &str) -> Value {
     let labels: Map<String, Value> = [(format!("{AGGREGATE_PREFIX}{role}"), "true".into())]
         .into_iter()
         .collect();
     json!({"matchLabels": labels})
 }
 
-fn add_line(object: &mut Value, plural: &str, words: &[&str]) {
+fn add_rule_or_subject(object: &mut Value, plural: &str, words: &[&str]) {
     if plural.ends_with("roles") {
         let rules = object["rules"].as_array_mut().expect("a role has rules");
         rules.push(parse_rule(words));
@@ -156,7 +156,7 @@ fn parse_rule(words: &[&str]) -> Value {
 /// Binds the role of a controller to the service account with the controller's name.
 fn controller_binding(role: &'static str) -> Option<PolicyObject> {
     let controller = role.strip_prefix(CONTROLLER_PREFIX)?;
-    let mut binding = parse_head(&["clusterrolebinding", role]);
+    let mut binding = parse_header_line(&["clusterrolebinding", role]);
     binding.object["roleRef"] = json!({"apiGroup": GROUP, "kind": "ClusterRole", "name": role});
     binding.object["subjects"] = json!([service_account("kube-system", controller)]);
     Some(binding)
@@ -183,16 +183,25 @@ mod tests {
         let all = objects();
         let roles: BTreeSet<(&str, &str)> = all
             .iter()
-            .filter(|m| m.plural.ends_with("roles"))
-            .map(|m| (m.namespace, name(&m.object)))
+            .filter(|policy_object| policy_object.plural.ends_with("roles"))
+            .map(|policy_object| (policy_object.namespace, name(&policy_object.object)))
             .collect();
-        for m in all.iter().filter(|m| m.plural.ends_with("bindings")) {
-            let role = text(&m.object, &["roleRef", "name"]);
-            assert!(roles.contains(&(m.namespace, role)), "{role}");
+        for policy_object in all
+            .iter()
+            .filter(|policy_object| policy_object.plural.ends_with("bindings"))
+        {
+            let role = text(&policy_object.object, &["roleRef", "name"]);
+            assert!(roles.contains(&(policy_object.namespace, role)), "{role}");
         }
         let keys: BTreeSet<(&str, &str, &str)> = all
             .iter()
-            .map(|m| (m.plural, m.namespace, name(&m.object)))
+            .map(|policy_object| {
+                (
+                    policy_object.plural,
+                    policy_object.namespace,
+                    name(&policy_object.object),
+                )
+            })
             .collect();
         assert_eq!(keys.len(), all.len(), "objects are unique");
     }

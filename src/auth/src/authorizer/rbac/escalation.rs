@@ -11,7 +11,7 @@ use kontiki_api::user::UserInfo;
 use kontiki_api::{ApiError, Resource, catalogue};
 use serde_json::{Value, json};
 
-use super::policy_rule::{describe, quoted, uncovered};
+use super::policy_rule::{describe, go_quoted_list, uncovered};
 use super::{GROUP, PolicyRule, RbacAuthorizer, RoleRef};
 use crate::authorizer::Attributes;
 
@@ -22,7 +22,7 @@ const SPLIT_BYTES_MAX: usize = 32 << 20;
 /// beyond this limit is refused.
 const COMPARISONS_MAX: usize = 500_000_000;
 /// The maximum number of missing permissions that a refusal lists.
-const DESCRIBED_MAX: usize = 2000;
+const LISTED_PERMISSIONS_MAX: usize = 2000;
 
 /// The rules of `cluster-admin`.
 static CLUSTER_ADMIN: LazyLock<[PolicyRule; 2]> = LazyLock::new(|| {
@@ -105,23 +105,25 @@ fn check_covered(
     rbac: &RbacAuthorizer,
     requested: &[PolicyRule],
 ) -> Result<(), ApiError> {
-    let (owned, missing_roles) = rbac.rules_for(write.user, write.namespace);
-    let held: BTreeSet<&PolicyRule> = owned.iter().collect();
-    let requested = requested.iter().filter(|rule| !held.contains(rule));
+    let (user_rules, missing_roles) = rbac.rules_for(write.user, write.namespace);
+    let user_rule_set: BTreeSet<&PolicyRule> = user_rules.iter().collect();
+    let requested = requested
+        .iter()
+        .filter(|rule| !user_rule_set.contains(rule));
     let requested: Vec<PolicyRule> = requested.cloned().collect();
-    if is_too_large(&owned, &requested) {
+    if is_too_large(&user_rules, &requested) {
         let why = "the role grants too many permissions to compare them with those of the user: it needs the verb \"escalate\" or \"bind\"";
         return Err(ApiError::forbidden(write.resource, write.name, why));
     }
-    let mut uncovered = kontiki_base::compute(|| uncovered(&owned, &requested));
+    let mut uncovered = kontiki_base::run_cpu_bound(|| uncovered(&user_rules, &requested));
     if uncovered.is_empty() {
         return Ok(());
     }
-    uncovered.truncate(DESCRIBED_MAX);
+    uncovered.truncate(LISTED_PERMISSIONS_MAX);
     let mut why = format!(
         "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
         write.user.name,
-        quoted(&write.user.groups),
+        go_quoted_list(&write.user.groups),
         describe(uncovered)
     );
     if !missing_roles.is_empty() {
@@ -131,13 +133,13 @@ fn check_covered(
 }
 
 /// Whether the comparison of these rules would exceed [`SPLIT_BYTES_MAX`] or [`COMPARISONS_MAX`].
-fn is_too_large(owned: &[PolicyRule], requested: &[PolicyRule]) -> bool {
+fn is_too_large(user_rules: &[PolicyRule], requested: &[PolicyRule]) -> bool {
     let total = |rules: &[PolicyRule], size: fn(&PolicyRule) -> usize| {
         rules.iter().map(size).fold(0, usize::saturating_add)
     };
-    let parts = total(requested, PolicyRule::part_count);
+    let parts = total(requested, PolicyRule::split_rule_count);
     total(requested, PolicyRule::split_bytes) > SPLIT_BYTES_MAX
-        || parts.saturating_mul(total(owned, PolicyRule::text_count)) > COMPARISONS_MAX
+        || parts.saturating_mul(total(user_rules, PolicyRule::string_count)) > COMPARISONS_MAX
 }
 
 /// Whether only fields differ that the garbage collector writes.
@@ -170,7 +172,7 @@ mod tests {
     }
 
     /// A test user, `jane`, who may get pods.
-    fn jane() -> (Arc<RbacAuthorizer>, UserInfo) {
+    fn authorizer_and_pod_reader() -> (Arc<RbacAuthorizer>, UserInfo) {
         let named = |n: &str| json!({"name": n});
         let rbac = rbac_with(&[
             (
@@ -200,9 +202,9 @@ mod tests {
         plural: &str,
         new: &Value,
         old: Option<&Value>,
-        verb: &str,
+        extra_verb: &str,
     ) -> Result<(), String> {
-        let (rbac, user) = jane();
+        let (rbac, user) = authorizer_and_pod_reader();
         let w = RoleWrite {
             user: &user,
             resource: catalogue::by_name(GROUP, "v1", plural).expect("in the catalogue"),
@@ -211,7 +213,7 @@ mod tests {
             new,
             old,
         };
-        check(&w, &rbac, &|a| a.verb == verb).map_err(|e| e.to_string())
+        check(&w, &rbac, &|a| a.verb == extra_verb).map_err(|e| e.to_string())
     }
 
     #[test]

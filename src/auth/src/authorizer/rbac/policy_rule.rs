@@ -75,7 +75,7 @@ impl PolicyRule {
 
     /// Whether the rule allows the request.
     pub fn allows(&self, attributes: &Attributes<'_>) -> bool {
-        if !has(&self.verbs, attributes.verb) {
+        if !contains_or_wildcard(&self.verbs, attributes.verb) {
             return false;
         }
         if attributes.resource.is_empty() {
@@ -84,7 +84,7 @@ impl PolicyRule {
                 .iter()
                 .any(|u| url_matches(u, attributes.path));
         }
-        has(&self.api_groups, attributes.group)
+        contains_or_wildcard(&self.api_groups, attributes.group)
             && self
                 .resources
                 .iter()
@@ -95,7 +95,9 @@ impl PolicyRule {
 
     /// Whether this rule allows everything that `other` allows. `other` must be a result of [`PolicyRule::split`].
     fn covers(&self, other: &PolicyRule) -> bool {
-        let has_all = |owned: &[String], other: &[String]| other.iter().all(|x| has(owned, x));
+        let has_all = |owned: &[String], other: &[String]| {
+            other.iter().all(|x| contains_or_wildcard(owned, x))
+        };
         let has_url = |url: &String| self.non_resource_urls.iter().any(|u| url_matches(u, url));
         has_all(&self.verbs, &other.verbs)
             && has_all(&self.api_groups, &other.api_groups)
@@ -113,12 +115,12 @@ impl PolicyRule {
     }
 
     /// The number of strings in the rule's lists.
-    pub(super) fn text_count(&self) -> usize {
+    pub(super) fn string_count(&self) -> usize {
         self.fields().map(|(_, list)| list.len()).sum()
     }
 
     /// The number of rules that [`PolicyRule::split`] returns.
-    pub(super) fn part_count(&self) -> usize {
+    pub(super) fn split_rule_count(&self) -> usize {
         let targets = self.api_groups.len().saturating_mul(self.resources.len());
         let targets = targets.saturating_mul(self.resource_names.len().max(1));
         let targets = targets.saturating_add(self.non_resource_urls.len());
@@ -130,7 +132,7 @@ impl PolicyRule {
         let longest = |list: &Vec<String>| list.iter().map(String::len).max().unwrap_or(0);
         let texts: usize = self.fields().map(|(_, list)| longest(list)).sum();
         let part = size_of::<PolicyRule>() + texts;
-        self.part_count().saturating_mul(part)
+        self.split_rule_count().saturating_mul(part)
     }
 
     /// Splits the rule into rules with one verb and one resource and name, or one URL.
@@ -176,14 +178,14 @@ impl fmt::Display for PolicyRule {
                 "nonResourceURLs" => "NonResourceURLs".to_owned(),
                 key => key[..1].to_uppercase() + &key[1..],
             };
-            format!("{key}:{}", quoted(list))
+            format!("{key}:{}", go_quoted_list(list))
         });
         write!(f, "{{{}}}", fields.collect::<Vec<_>>().join(", "))
     }
 }
 
 /// Formats a list as Go's `%q`.
-pub(super) fn quoted(list: &[String]) -> String {
+pub(super) fn go_quoted_list(list: &[String]) -> String {
     let all: Vec<String> = list.iter().map(|x| format!("{x:?}")).collect();
     format!("[{}]", all.join(" "))
 }
@@ -220,7 +222,7 @@ pub(super) fn describe(rules: Vec<PolicyRule>) -> String {
     lines.into_iter().collect::<Vec<_>>().join("\n")
 }
 
-fn has(list: &[String], wanted: &str) -> bool {
+fn contains_or_wildcard(list: &[String], wanted: &str) -> bool {
     if wanted.is_empty() {
         // An empty string, such as the name of the core group, is compared without `memcmp`: with AVX-512 that takes 25 times as long for
         // empty strings, whose pointers are not mapped.
@@ -244,7 +246,7 @@ fn resource_matches(rule_resource: &str, attributes: &Attributes<'_>) -> bool {
 
 fn covers_resource(owned: &[String], resource: &str) -> bool {
     let wildcard = resource.split_once('/').map(|(_, sub)| format!("*/{sub}"));
-    has(owned, resource) || wildcard.is_some_and(|r| owned.contains(&r))
+    contains_or_wildcard(owned, resource) || wildcard.is_some_and(|r| owned.contains(&r))
 }
 
 fn url_matches(rule_url: &str, path: &str) -> bool {

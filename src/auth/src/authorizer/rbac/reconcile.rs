@@ -49,7 +49,7 @@ pub fn plan(existing: &Value, expected: &Value) -> ReconcileAction {
             &PolicyRule::parse_all(expected),
         );
         let missing = compact(missing);
-        add(
+        append_to_list(
             &mut new,
             &[],
             "rules",
@@ -61,7 +61,7 @@ pub fn plan(existing: &Value, expected: &Value) -> ReconcileAction {
         let path = [parents, &[key]].concat();
         let absent = |x: &&Value| !list(existing, &path).contains(x);
         let missing = list(expected, &path).iter().filter(absent).cloned();
-        add(&mut new, parents, key, missing);
+        append_to_list(&mut new, parents, key, missing);
     }
     if new == *existing {
         ReconcileAction::None
@@ -70,7 +70,12 @@ pub fn plan(existing: &Value, expected: &Value) -> ReconcileAction {
     }
 }
 
-fn add(object: &mut Value, parents: &[&str], key: &str, items: impl Iterator<Item = Value>) {
+fn append_to_list(
+    object: &mut Value,
+    parents: &[&str],
+    key: &str,
+    items: impl Iterator<Item = Value>,
+) {
     let items: Vec<Value> = items.collect();
     if items.is_empty() {
         return;

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::testing::{put, rbac_with};
+use super::testing::{insert_object, rbac_with};
 use super::*;
 
 fn user(name: &str, groups: &[&str]) -> UserInfo {
@@ -94,13 +94,13 @@ fn changes_apply_at_once() {
         missing.to_string(),
         "clusterrole.rbac.authorization.k8s.io \"r\" not found"
     );
-    put(&rbac, "clusterroles", &role("", "r", "get"));
+    insert_object(&rbac, "clusterroles", &role("", "r", "get"));
     let allowed_by = rbac.authorize(&jane, &a).expect("the role exists");
     assert_eq!(
-        allowed_by.reason(&jane),
+        allowed_by.allow_reason(&jane),
         "RBAC: allowed by ClusterRoleBinding \"b\" of ClusterRole \"r\" to User \"jane\""
     );
-    put(&rbac, "clusterrolebindings", &bind("joe"));
+    insert_object(&rbac, "clusterrolebindings", &bind("joe"));
     assert!(!is_allowed(&rbac, &jane, "get", ""));
     assert!(is_allowed(&rbac, &user("joe", &[]), "get", ""));
     rbac.remove(PolicyResource::ClusterRoleBindings, "", "b");

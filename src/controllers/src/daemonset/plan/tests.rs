@@ -33,12 +33,12 @@ fn daemonset(rolling_update: &Value) -> DaemonSet {
 }
 
 /// The plan for nodes `a`, `b` and `c`; the current hash is `new`.
-fn plan_for(set: &DaemonSet, pods: Vec<Pod>) -> DaemonSetPlan {
+fn plan_on_three_nodes(set: &DaemonSet, pods: Vec<Pod>) -> DaemonSetPlan {
     let nodes = ["a", "b", "c"].map(|n| node(n, &json!([])));
-    plan_on(set, &nodes, pods, None)
+    plan_on_nodes(set, &nodes, pods, None)
 }
 
-fn plan_on(
+fn plan_on_nodes(
     set: &DaemonSet,
     nodes: &[Arc<NodeView>],
     pods: Vec<Pod>,
@@ -49,13 +49,13 @@ fn plan_on(
         nodes,
         pods: &pods,
         expected_deletions: &HashSet::new(),
-        hash: "new",
-        backoff: &|_| backoff,
+        template_hash: "new",
+        remaining_backoff: &|_| backoff,
     };
     plan(set, &observed, Timestamp::UNIX_EPOCH)
 }
 
-fn deleted(plan: &DaemonSetPlan) -> Vec<&str> {
+fn deleted_pod_names(plan: &DaemonSetPlan) -> Vec<&str> {
     let names = plan.delete.iter().map(|p| p.metadata.name.as_str());
     names.collect()
 }
@@ -66,11 +66,19 @@ fn each_node_gets_one_pod() {
     let mut excess = pod("a", "new");
     excess.metadata.name = "excess".into();
     excess.metadata.creation_timestamp = Some("2026-01-01T00:00:00Z".into());
-    let mut lost = pod("gone", "new");
-    lost.node_name = String::new();
-    let plan = plan_for(&set, vec![pod("a", "new"), excess, lost, pod("b", "new")]);
+    let mut pod_for_deleted_node = pod("gone", "new");
+    pod_for_deleted_node.node_name = String::new();
+    let plan = plan_on_three_nodes(
+        &set,
+        vec![
+            pod("a", "new"),
+            excess,
+            pod_for_deleted_node,
+            pod("b", "new"),
+        ],
+    );
     assert_eq!(plan.create, ["c"]);
-    assert_eq!(deleted(&plan), ["excess", "gone-new"]);
+    assert_eq!(deleted_pod_names(&plan), ["excess", "gone-new"]);
     let s = &plan.status;
     let counts = [
         s.desired_number_scheduled,
@@ -82,7 +90,7 @@ fn each_node_gets_one_pod() {
 }
 
 #[test]
-fn taints_keep_or_stop_pods() {
+fn no_schedule_taints_keep_pods_and_no_execute_taints_delete_them() {
     let set = daemonset(&json!({"maxUnavailable": 1}));
     let taint = |effect: &str| json!([{"key": "k", "effect": effect}]);
     let nodes = [
@@ -91,9 +99,9 @@ fn taints_keep_or_stop_pods() {
         node("stopped", &taint("NoExecute")),
     ];
     let pods = vec![pod("kept", "new"), pod("stopped", "new")];
-    let plan = plan_on(&set, &nodes, pods, None);
+    let plan = plan_on_nodes(&set, &nodes, pods, None);
     assert!(plan.create.is_empty());
-    assert_eq!(deleted(&plan), ["stopped-new"]);
+    assert_eq!(deleted_pod_names(&plan), ["stopped-new"]);
     assert_eq!(plan.status.number_misscheduled, 2);
 }
 
@@ -104,32 +112,38 @@ fn failed_pods_are_replaced_after_a_backoff() {
     let mut failed = pod("a", "new");
     failed.phase = "Failed".into();
     let delay = Duration::from_secs(3);
-    let waiting = plan_on(&set, &nodes, vec![failed.clone()], Some(delay));
+    let waiting = plan_on_nodes(&set, &nodes, vec![failed.clone()], Some(delay));
     assert_eq!(
-        (deleted(&waiting).len(), waiting.requeue_after),
+        (deleted_pod_names(&waiting).len(), waiting.requeue_after),
         (0, Some(delay))
     );
     assert_eq!(
-        deleted(&plan_on(&set, &nodes, vec![failed], None)),
+        deleted_pod_names(&plan_on_nodes(&set, &nodes, vec![failed], None)),
         ["a-new"]
     );
 }
 
 #[test]
-fn an_update_in_place_respects_max_unavailable() {
+fn an_update_without_surge_respects_max_unavailable() {
     let set = daemonset(&json!({"maxUnavailable": 1}));
     let old = ["a", "b", "c"].map(|n| pod(n, "old"));
-    assert_eq!(deleted(&plan_for(&set, old.to_vec())), ["a-old"]);
+    assert_eq!(
+        deleted_pod_names(&plan_on_three_nodes(&set, old.to_vec())),
+        ["a-old"]
+    );
     let mut with_new = old.to_vec();
     with_new[0] = pod("a", "new");
     with_new[0].ready = false;
-    assert!(deleted(&plan_for(&set, with_new.clone())).is_empty());
+    assert!(deleted_pod_names(&plan_on_three_nodes(&set, with_new.clone())).is_empty());
     with_new[0].ready = true;
-    assert_eq!(deleted(&plan_for(&set, with_new.clone())), ["b-old"]);
-    with_new[2].ready = false;
-    let plan = plan_for(&set, with_new);
     assert_eq!(
-        deleted(&plan),
+        deleted_pod_names(&plan_on_three_nodes(&set, with_new.clone())),
+        ["b-old"]
+    );
+    with_new[2].ready = false;
+    let plan = plan_on_three_nodes(&set, with_new);
+    assert_eq!(
+        deleted_pod_names(&plan),
         ["c-old"],
         "an unavailable pod is deleted first"
     );
@@ -139,14 +153,17 @@ fn an_update_in_place_respects_max_unavailable() {
 fn an_update_with_surge_replaces_pods_when_the_new_ones_are_available() {
     let set = daemonset(&json!({"maxSurge": 1, "maxUnavailable": 0}));
     let mut pods = ["a", "b", "c"].map(|n| pod(n, "old")).to_vec();
-    let plan = plan_for(&set, pods.clone());
+    let plan = plan_on_three_nodes(&set, pods.clone());
     assert_eq!((plan.create, plan.delete.len()), (vec!["a".to_owned()], 0));
     pods.push(pod("a", "new"));
     pods[3].ready = false;
-    let plan = plan_for(&set, pods.clone());
+    let plan = plan_on_three_nodes(&set, pods.clone());
     assert_eq!((plan.create.len(), plan.delete.len()), (0, 0));
     pods[3].ready = true;
-    assert_eq!(deleted(&plan_for(&set, pods)), ["a-old"]);
+    assert_eq!(
+        deleted_pod_names(&plan_on_three_nodes(&set, pods)),
+        ["a-old"]
+    );
 }
 
 #[test]
@@ -154,7 +171,7 @@ fn with_on_delete_old_pods_stay() {
     let mut set = daemonset(&Value::Null);
     set.spec.update_strategy.kind = "OnDelete".into();
     let old = ["a", "b", "c"].map(|n| pod(n, "old"));
-    let plan = plan_for(&set, old.to_vec());
+    let plan = plan_on_three_nodes(&set, old.to_vec());
     assert_eq!((plan.create.len(), plan.delete.len()), (0, 0));
     assert_eq!(plan.status.updated_number_scheduled, 0);
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 
 /// The sizes that one step gives to ReplicaSets. `old` and `new` are their `spec.replicas` and `status.availableReplicas`.
-fn scalings(replicas: i32, old: (i32, i32), new: (i32, i32)) -> Vec<(String, i32)> {
+fn planned_sizes(replicas: i32, old: (i32, i32), new: (i32, i32)) -> Vec<(String, i32)> {
     let template = |name: &str| json!({"metadata": {"labels": {"version": name}}});
     let strategy =
         json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}});
@@ -28,13 +28,13 @@ fn scalings(replicas: i32, old: (i32, i32), new: (i32, i32)) -> Vec<(String, i32
 
 #[test]
 fn pods_that_are_about_to_be_deleted_do_not_count_as_available() {
-    assert_eq!(scalings(10, (8, 10), (5, 1)), [("old".to_owned(), 7)]);
+    assert_eq!(planned_sizes(10, (8, 10), (5, 1)), [("old".to_owned(), 7)]);
 }
 
 #[test]
 fn the_sum_of_the_replicas_does_not_overflow() {
     let expected = [("old".to_owned(), i32::MAX - 2)];
-    assert_eq!(scalings(i32::MAX, (i32::MAX, 0), (5, 5)), expected);
+    assert_eq!(planned_sizes(i32::MAX, (i32::MAX, 0), (5, 5)), expected);
 }
 
 #[test]

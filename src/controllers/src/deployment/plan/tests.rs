@@ -9,10 +9,10 @@ use crate::deployment::revision::POD_TEMPLATE_HASH;
 
 /// A Deployment and its ReplicaSets. The pods of a ReplicaSet are represented by their ages in rounds.
 struct DeploymentModel {
-    d: Value,
+    deployment_json: Value,
     sets: BTreeMap<String, (Value, Vec<u32>)>,
-    serial: u32,
-    second: i64,
+    created_set_count: u32,
+    now_seconds: i64,
 }
 
 fn template(image: &str) -> Value {
@@ -25,10 +25,10 @@ impl DeploymentModel {
             "selector": {"matchLabels": {"app": "x"}}, "strategy": strategy, "template": template("one")});
         let d = json!({"metadata": {"namespace": "ns", "name": "d", "uid": "d", "generation": 1, "annotations": {}}, "spec": spec});
         DeploymentModel {
-            d,
+            deployment_json: d,
             sets: BTreeMap::new(),
-            serial: 0,
-            second: 1000,
+            created_set_count: 0,
+            now_seconds: 1000,
         }
     }
 
@@ -41,10 +41,10 @@ impl DeploymentModel {
     }
 
     fn deployment(&self) -> Deployment {
-        serde_json::from_value(self.d.clone()).expect("a deployment")
+        serde_json::from_value(self.deployment_json.clone()).expect("a deployment")
     }
 
-    fn views(&self) -> Vec<Arc<ReplicaSet>> {
+    fn replica_sets(&self) -> Vec<Arc<ReplicaSet>> {
         self.sets
             .values()
             .map(|(v, _)| Arc::new(serde_json::from_value(v.clone()).expect("a set")))
@@ -52,7 +52,7 @@ impl DeploymentModel {
     }
 
     fn plan(&self) -> DeploymentPlan {
-        let sets = self.views();
+        let sets = self.replica_sets();
         let running = |new: Option<&ReplicaSet>| {
             self.sets
                 .iter()
@@ -62,7 +62,7 @@ impl DeploymentModel {
             &self.deployment(),
             &sets,
             running,
-            Timestamp::from_second(self.second).expect("in range"),
+            Timestamp::from_second(self.now_seconds).expect("in range"),
         )
     }
 
@@ -79,12 +79,14 @@ impl DeploymentModel {
                     replicas,
                     annotations,
                 } => {
-                    let (name, mut template) =
-                        (format!("d-{hash}"), self.d["spec"]["template"].clone());
+                    let (name, mut template) = (
+                        format!("d-{hash}"),
+                        self.deployment_json["spec"]["template"].clone(),
+                    );
                     template["metadata"]["labels"][POD_TEMPLATE_HASH] = hash.into();
-                    self.serial += 1;
+                    self.created_set_count += 1;
                     let metadata = json!({"namespace": "ns", "name": name, "uid": name, "generation": 1,
-                        "creationTimestamp": format!("{:04}", self.serial), "annotations": annotations});
+                        "creationTimestamp": format!("{:04}", self.created_set_count), "annotations": annotations});
                     let spec = json!({"replicas": replicas, "template": template});
                     assert!(
                         self.sets
@@ -102,52 +104,59 @@ impl DeploymentModel {
                     merge(v, &annotations);
                 }
                 Command::SyncReplicaSet { set, annotations } => {
-                    let min_ready = self.d["spec"]["minReadySeconds"].as_i64().unwrap_or(0);
+                    let min_ready = self.deployment_json["spec"]["minReadySeconds"]
+                        .as_i64()
+                        .unwrap_or(0);
                     let (v, _) = self.sets.get_mut(&set.metadata.name).expect("it exists");
                     v["spec"]["minReadySeconds"] = min_ready.into();
                     merge(v, &annotations);
                 }
                 Command::DeleteReplicaSet(set) => drop(self.sets.remove(&set.metadata.name)),
-                Command::SetRevision(r) => self.d["metadata"]["annotations"][REVISION] = r.into(),
-                Command::SetStatus(s) => self.d["status"] = json!(s),
+                Command::SetRevision(r) => {
+                    self.deployment_json["metadata"]["annotations"][REVISION] = r.into()
+                }
+                Command::SetStatus(s) => self.deployment_json["status"] = json!(s),
             }
         }
     }
 
     /// Simulates one round in which the ReplicaSets create and delete pods. A pod is available after `startup_rounds`; unavailable pods are
     /// deleted first.
-    fn advance_pods(&mut self, slow: u32) {
-        self.second += 1;
+    fn advance_pods(&mut self, startup_rounds: u32) {
+        self.now_seconds += 1;
         for (v, pods) in self.sets.values_mut() {
             let want = usize::try_from(v["spec"]["replicas"].as_i64().expect("a number"))
                 .expect("not negative");
             pods.iter_mut().for_each(|p| *p += 1);
             pods.sort_unstable_by(|a, b| b.cmp(a));
             pods.resize(want, 0);
-            let available = pods.iter().filter(|p| **p >= slow).count();
+            let available = pods.iter().filter(|p| **p >= startup_rounds).count();
             v["status"] = json!({"replicas": want, "readyReplicas": available, "availableReplicas": available, "observedGeneration": 1});
         }
     }
 
-    fn total(&self) -> i32 {
-        self.views().iter().map(|s| s.replicas()).sum()
+    fn total_replicas(&self) -> i32 {
+        self.replica_sets().iter().map(|s| s.replicas()).sum()
     }
 
-    fn available(&self) -> i32 {
-        self.views()
+    fn available_replicas(&self) -> i32 {
+        self.replica_sets()
             .iter()
             .map(|s| s.status.available_replicas)
             .sum()
     }
 
-    fn active(&self) -> usize {
-        self.views().iter().filter(|s| s.replicas() > 0).count()
+    fn active_set_count(&self) -> usize {
+        self.replica_sets()
+            .iter()
+            .filter(|s| s.replicas() > 0)
+            .count()
     }
 
     /// Runs until the plan is empty, with a check after each round. Returns the number of rounds.
     fn run_until_idle(
         &mut self,
-        slow: u32,
+        startup_rounds: u32,
         check: impl Fn(&DeploymentModel) -> Result<(), TestCaseError>,
     ) -> Result<u32, TestCaseError> {
         let mut idle_rounds = 0;
@@ -160,26 +169,26 @@ impl DeploymentModel {
             };
             self.execute(commands);
             check(self)?;
-            self.advance_pods(slow);
+            self.advance_pods(startup_rounds);
             // Pods that become available later can make the plan non-empty again.
-            if idle_rounds > slow + 1 {
+            if idle_rounds > startup_rounds + 1 {
                 return Ok(round);
             }
         }
         Err(TestCaseError::fail("the rollout does not end"))
     }
 
-    fn rolled_out(&mut self) {
+    fn finish_rollout(&mut self) {
         self.run_until_idle(1, |_| Ok(()))
             .expect("the rollout ends");
     }
 
     fn set_image(&mut self, image: &str) {
-        self.d["spec"]["template"] = template(image);
+        self.deployment_json["spec"]["template"] = template(image);
     }
 
     fn revision(&self) -> &str {
-        self.d["metadata"]["annotations"][REVISION]
+        self.deployment_json["metadata"]["annotations"][REVISION]
             .as_str()
             .expect("a revision")
     }
@@ -200,9 +209,9 @@ fn the_first_rollout_creates_one_replica_set_of_full_size() {
         matches!(&first[0], Command::CreateReplicaSet { replicas: 3, .. }),
         "{first:?}"
     );
-    model.rolled_out();
+    model.finish_rollout();
     assert_eq!(
-        (model.sets.len(), model.total(), model.revision()),
+        (model.sets.len(), model.total_replicas(), model.revision()),
         (1, 3, "1")
     );
     assert_eq!(model.progress_reason(), "NewReplicaSetAvailable");
@@ -220,21 +229,21 @@ fn the_first_rollout_creates_one_replica_set_of_full_size() {
 #[test]
 fn a_rollback_reuses_the_old_replica_set_with_a_new_revision() {
     let mut model = DeploymentModel::rolling(2, &json!(1), &json!(0));
-    model.rolled_out();
+    model.finish_rollout();
     model.set_image("two");
-    model.rolled_out();
+    model.finish_rollout();
     assert_eq!(
-        (model.sets.len(), model.active(), model.revision()),
+        (model.sets.len(), model.active_set_count(), model.revision()),
         (2, 1, "2")
     );
     model.set_image("one");
-    model.rolled_out();
+    model.finish_rollout();
     assert_eq!(
-        (model.sets.len(), model.active(), model.revision()),
+        (model.sets.len(), model.active_set_count(), model.revision()),
         (2, 1, "3")
     );
     let history: Vec<_> = model
-        .views()
+        .replica_sets()
         .iter()
         .filter_map(|s| {
             s.metadata
@@ -251,9 +260,9 @@ fn old_revisions_beyond_the_limit_are_deleted() {
     let mut model = DeploymentModel::rolling(1, &json!(1), &json!(0));
     for image in ["one", "two", "three", "four", "five"] {
         model.set_image(image);
-        model.rolled_out();
+        model.finish_rollout();
     }
-    let revisions: Vec<i64> = model.views().iter().map(|s| revision(s)).collect();
+    let revisions: Vec<i64> = model.replica_sets().iter().map(|s| revision(s)).collect();
     assert_eq!(model.sets.len(), 3, "two old ones and the new one");
     assert!(revisions.iter().all(|r| *r >= 3), "{revisions:?}");
 }
@@ -261,25 +270,25 @@ fn old_revisions_beyond_the_limit_are_deleted() {
 #[test]
 fn a_paused_deployment_scales_and_does_not_roll_out() {
     let mut model = DeploymentModel::rolling(2, &json!(1), &json!(0));
-    model.rolled_out();
-    model.d["spec"]["paused"] = true.into();
+    model.finish_rollout();
+    model.deployment_json["spec"]["paused"] = true.into();
     model.set_image("two");
-    model.d["spec"]["replicas"] = 5.into();
-    model.rolled_out();
+    model.deployment_json["spec"]["replicas"] = 5.into();
+    model.finish_rollout();
     assert_eq!(
         (
             model.sets.len(),
-            model.total(),
+            model.total_replicas(),
             model.progress_reason().as_str()
         ),
         (1, 5, "DeploymentPaused")
     );
-    model.d["spec"]["paused"] = false.into();
-    model.rolled_out();
+    model.deployment_json["spec"]["paused"] = false.into();
+    model.finish_rollout();
     assert_eq!(
         (
-            model.active(),
-            model.total(),
+            model.active_set_count(),
+            model.total_replicas(),
             model.progress_reason().as_str()
         ),
         (1, 5, "NewReplicaSetAvailable")
@@ -290,7 +299,7 @@ fn a_paused_deployment_scales_and_does_not_roll_out() {
 #[test]
 fn recreate_never_runs_two_templates_at_once() {
     let mut model = DeploymentModel::new(3, &json!({"type": "Recreate"}));
-    model.rolled_out();
+    model.finish_rollout();
     model.set_image("two");
     model
         .run_until_idle(3, |model| {
@@ -304,7 +313,10 @@ fn recreate_never_runs_two_templates_at_once() {
         })
         .expect("the rollout ends");
     assert_eq!(
-        (model.total(), model.deployment().status.updated_replicas),
+        (
+            model.total_replicas(),
+            model.deployment().status.updated_replicas
+        ),
         (3, 3)
     );
 }
@@ -312,7 +324,7 @@ fn recreate_never_runs_two_templates_at_once() {
 #[test]
 fn scaling_during_a_rollout_is_proportional() {
     let mut model = DeploymentModel::rolling(10, &json!(3), &json!(2));
-    model.rolled_out();
+    model.finish_rollout();
     model.set_image("broken");
     for _ in 0..6 {
         let commands = model.plan().commands;
@@ -327,7 +339,7 @@ fn scaling_during_a_rollout_is_proportional() {
     }
     let sizes = |model: &DeploymentModel| {
         model
-            .views()
+            .replica_sets()
             .iter()
             .map(|s| s.replicas())
             .collect::<Vec<_>>()
@@ -335,7 +347,7 @@ fn scaling_during_a_rollout_is_proportional() {
     let mut before = sizes(&model);
     before.sort_unstable();
     assert_eq!(before, [5, 8]);
-    model.d["spec"]["replicas"] = 15.into();
+    model.deployment_json["spec"]["replicas"] = 15.into();
     let commands = model.plan().commands;
     model.execute(commands);
     let mut after = sizes(&model);
@@ -359,9 +371,9 @@ proptest! {
         model.run_until_idle(slow, |_| Ok(()))?;
         let l = rolling_limits(&model.deployment());
         let kept = |model: &DeploymentModel| {
-            prop_assert!(model.total() <= replicas + l.surge, "{} pods", model.total());
+            prop_assert!(model.total_replicas() <= replicas + l.surge, "{} pods", model.total_replicas());
             // Deleted pods count as unavailable at once, although the status of their ReplicaSet still includes them.
-            let available: i32 = model.views().iter().map(|s| s.status.available_replicas.min(s.replicas())).sum();
+            let available: i32 = model.replica_sets().iter().map(|s| s.status.available_replicas.min(s.replicas())).sum();
             prop_assert!(available >= replicas - l.unavailable, "{available} available");
             Ok(())
         };
@@ -374,8 +386,8 @@ proptest! {
         }
         model.set_image("three");
         model.run_until_idle(slow, kept)?;
-        prop_assert_eq!((model.total(), model.available()), (replicas, replicas));
-        prop_assert!(model.active() <= 1);
+        prop_assert_eq!((model.total_replicas(), model.available_replicas()), (replicas, replicas));
+        prop_assert!(model.active_set_count() <= 1);
         prop_assert_eq!(model.deployment().status.updated_replicas, replicas);
     }
 
@@ -384,7 +396,7 @@ proptest! {
     fn every_size_is_reached(sizes in prop::collection::vec((0_i32..15, 0_u32..6), 1..5)) {
         let mut model = DeploymentModel::rolling(3, &json!("25%"), &json!("25%"));
         for (size, rounds) in &sizes {
-            model.d["spec"]["replicas"] = (*size).into();
+            model.deployment_json["spec"]["replicas"] = (*size).into();
             for _ in 0..*rounds {
                 let commands = model.plan().commands;
                 model.execute(commands);
@@ -394,7 +406,7 @@ proptest! {
         }
         model.run_until_idle(2, |_| Ok(()))?;
         let want = sizes.last().expect("one at least").0;
-        prop_assert_eq!((model.total(), model.available()), (want, want));
-        prop_assert!(model.active() <= 1);
+        prop_assert_eq!((model.total_replicas(), model.available_replicas()), (want, want));
+        prop_assert!(model.active_set_count() <= 1);
     }
 }

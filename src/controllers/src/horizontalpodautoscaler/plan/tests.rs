@@ -22,7 +22,7 @@ fn hpa(metrics: &[Value]) -> HorizontalPodAutoscaler {
     serde_json::from_value(hpa).expect("an autoscaler")
 }
 
-fn by_utilization() -> HorizontalPodAutoscaler {
+fn hpa_with_utilization_target() -> HorizontalPodAutoscaler {
     hpa(&[resource_metric(
         &json!({"type": "Utilization", "averageUtilization": 50}),
     )])
@@ -40,10 +40,10 @@ fn pod(name: &str, phase: &str) -> MeasuredPod {
     serde_json::from_value(pod).expect("a pod")
 }
 
-fn usage(pods: &[(&str, i64)]) -> PodMetrics {
+fn pod_usage(pods: &[(&str, i64)]) -> PodMetrics {
     let metric = |milli_value| PodMetric {
         milli_value,
-        measured: now(),
+        measured_at: now(),
         window: SignedDuration::from_secs(15),
     };
     let pods = pods.iter();
@@ -65,31 +65,36 @@ fn decide(
     ScalingPlan::new(hpa, now()).decide(hpa, replicas, measured, &mut History::default())
 }
 
-fn running(n: usize) -> Vec<MeasuredPod> {
+fn running_pods(n: usize) -> Vec<MeasuredPod> {
     ["a", "b", "c", "d"][..n]
         .iter()
         .map(|name| pod(name, "Running"))
         .collect()
 }
 
-fn size(plan: &ScalingPlan) -> Option<i32> {
+fn rescaled_replicas(plan: &ScalingPlan) -> Option<i32> {
     plan.rescale.as_ref().map(|r| r.replicas)
 }
 
 #[test]
 fn the_target_grows_with_the_usage_of_its_pods() {
-    let hpa = by_utilization();
+    let hpa = hpa_with_utilization_target();
     let plan_for_usage = |usages: &[(&str, i64)], pods| {
-        decide(&hpa, 2, pods, vec![Ok(Measurement::Pods(usage(usages)))])
+        decide(
+            &hpa,
+            2,
+            pods,
+            vec![Ok(Measurement::Pods(pod_usage(usages)))],
+        )
     };
-    let plan = plan_for_usage(&[("a", 100), ("b", 60)], running(2));
+    let plan = plan_for_usage(&[("a", 100), ("b", 60)], running_pods(2));
     let reason = "cpu resource utilization (percentage of request) above target";
     let expected = Rescale {
         replicas: 4,
         reason: reason.into(),
     };
     assert_eq!(plan.rescale, Some(expected));
-    let patch = plan.patch(&hpa).expect("it changes");
+    let patch = plan.status_patch(&hpa).expect("it changes");
     let current = json!({"averageUtilization": 80, "averageValue": "80m"});
     assert_eq!(
         patch["status"]["currentMetrics"][0]["resource"]["current"],
@@ -101,44 +106,47 @@ fn the_target_grows_with_the_usage_of_its_pods() {
         Some(("True", "ValidMetricFound"))
     );
 
-    let plan = plan_for_usage(&[("a", 55), ("b", 50)], running(2));
-    assert_eq!(size(&plan), None, "within the tolerance");
+    let plan = plan_for_usage(&[("a", 55), ("b", 50)], running_pods(2));
+    assert_eq!(rescaled_replicas(&plan), None, "within the tolerance");
     // A pod without metrics counts as idle when the target grows, and as busy when it shrinks.
     assert_eq!(
-        size(&plan_for_usage(&[("a", 90), ("b", 90)], running(3))),
+        rescaled_replicas(&plan_for_usage(&[("a", 90), ("b", 90)], running_pods(3))),
         Some(4)
     );
-    assert_eq!(size(&plan_for_usage(&[("a", 10)], running(2))), None);
-    let mut pods = running(2);
+    assert_eq!(
+        rescaled_replicas(&plan_for_usage(&[("a", 10)], running_pods(2))),
+        None
+    );
+    let mut pods = running_pods(2);
     pods.push(pod("c", "Pending"));
     assert_eq!(
-        size(&plan_for_usage(&[("a", 100), ("b", 100)], pods)),
+        rescaled_replicas(&plan_for_usage(&[("a", 100), ("b", 100)], pods)),
         Some(4)
     );
 }
 
 #[test]
 fn failures_have_upstreams_events_and_conditions() {
-    let hpa = by_utilization();
+    let hpa = hpa_with_utilization_target();
     let why = "no metrics returned from resource metrics API";
-    let plan = decide(&hpa, 2, running(2), vec![Err(why.into())]);
+    let plan = decide(&hpa, 2, running_pods(2), vec![Err(why.into())]);
     let cause =
         format!("failed to get cpu utilization: unable to get metrics for resource cpu: {why}");
-    let all = format!(
+    let summary = format!(
         "invalid metrics (1 invalid out of 1), first error is: failed to get cpu resource metric value: {cause}"
     );
     let expected = [
         ("FailedGetResourceMetric", cause),
-        ("FailedComputeMetricsReplicas", all),
+        ("FailedComputeMetricsReplicas", summary),
     ];
     assert_eq!(plan.warnings, expected);
-    assert_eq!(size(&plan), None);
+    assert_eq!(rescaled_replicas(&plan), None);
     assert_eq!(
         plan.condition(SCALING_ACTIVE),
         Some(("False", "FailedGetResourceMetric"))
     );
 
-    let mut without_request = running(1);
+    let mut without_request = running_pods(1);
     without_request[0] = serde_json::from_value(json!({
         "metadata": {"name": "a"}, "spec": {"containers": [{"name": "c"}]}, "status": {"phase": "Running",
         "startTime": "2026-01-01T10:00:00Z", "conditions": [{"type": "Ready", "status": "True"}]},
@@ -148,14 +156,14 @@ fn failures_have_upstreams_events_and_conditions() {
         &hpa,
         1,
         without_request,
-        vec![Ok(Measurement::Pods(usage(&[("a", 1)])))],
+        vec![Ok(Measurement::Pods(pod_usage(&[("a", 1)])))],
     );
     let cause = "failed to get cpu utilization: missing request for cpu in container c of Pod a";
     assert_eq!(plan.warnings[0].1, cause);
 }
 
 #[test]
-fn the_highest_proposal_counts_unless_others_fail() {
+fn the_highest_proposal_wins_and_a_failed_metric_prevents_scale_down() {
     let object = json!({"kind": "Service", "name": "s", "apiVersion": "v1"});
     let selector = json!({"matchLabels": {"queue": "q"}});
     let hpa = hpa(&[
@@ -166,7 +174,7 @@ fn the_highest_proposal_counts_unless_others_fail() {
     let plan = decide(
         &hpa,
         2,
-        running(2),
+        running_pods(2),
         vec![Ok(Measurement::Object(15_000)), external(19_000)],
     );
     let reason = "external metric jobs(&LabelSelector{MatchLabels:map[string]string{queue: q,},MatchExpressions:[]LabelSelectorRequirement{},}) above target";
@@ -175,14 +183,18 @@ fn the_highest_proposal_counts_unless_others_fail() {
         Some((4, reason.into()))
     );
     let failed = || Err("it is down".to_owned());
-    let plan = decide(&hpa, 2, running(2), vec![failed(), external(19_000)]);
+    let plan = decide(&hpa, 2, running_pods(2), vec![failed(), external(19_000)]);
     assert_eq!(
-        size(&plan),
+        rescaled_replicas(&plan),
         Some(4),
         "the other metric may scale the target up"
     );
-    let plan = decide(&hpa, 2, running(2), vec![failed(), external(1000)]);
-    assert_eq!(size(&plan), None, "a failed metric prevents a scale-down");
+    let plan = decide(&hpa, 2, running_pods(2), vec![failed(), external(1000)]);
+    assert_eq!(
+        rescaled_replicas(&plan),
+        None,
+        "a failed metric prevents a scale-down"
+    );
     let cause = "unable to get metric rps: it is down on Service ns/s";
     assert_eq!(
         plan.warnings[0],
@@ -191,12 +203,12 @@ fn the_highest_proposal_counts_unless_others_fail() {
 }
 
 #[test]
-fn bounds_and_zero_need_no_metrics() {
-    let hpa = by_utilization();
+fn replicas_at_zero_or_out_of_bounds_are_decided_without_metrics() {
+    let hpa = hpa_with_utilization_target();
     let outcome_at = |replicas| {
         let plan = decide(&hpa, replicas, Vec::new(), Vec::new());
         (
-            size(&plan),
+            rescaled_replicas(&plan),
             plan.condition(SCALING_ACTIVE)
                 .map(|(_, reason)| reason.to_owned()),
         )
@@ -207,14 +219,16 @@ fn bounds_and_zero_need_no_metrics() {
 
 #[test]
 fn an_unchanged_status_is_not_written() {
-    let mut hpa = by_utilization();
+    let mut hpa = hpa_with_utilization_target();
     let plan = |hpa: &HorizontalPodAutoscaler| {
-        let measured = Measurement::Pods(usage(&[("a", 50)]));
-        decide(hpa, 1, running(1), vec![Ok(measured)])
+        let measured = Measurement::Pods(pod_usage(&[("a", 50)]));
+        decide(hpa, 1, running_pods(1), vec![Ok(measured)])
     };
-    let patch = plan(&hpa).patch(&hpa).expect("there is no status yet");
+    let patch = plan(&hpa)
+        .status_patch(&hpa)
+        .expect("there is no status yet");
     hpa.status = patch["status"].clone();
-    assert_eq!(plan(&hpa).patch(&hpa), None);
+    assert_eq!(plan(&hpa).status_patch(&hpa), None);
 }
 
 #[test]

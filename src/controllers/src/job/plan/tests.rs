@@ -43,13 +43,13 @@ fn pod(name: &str, phase: &str, index: Option<i32>) -> Pod {
 
 /// Plans, applies the plan to the pods, and counts until the status does not change any more. Returns the number of pods that were created.
 fn reconcile(job: &mut Job, pods: &mut Vec<Arc<Pod>>) -> usize {
-    let none = HashSet::new();
-    if outcome(&JobPods::new(job, pods, &none), now()).is_some() {
-        count(job, pods);
+    let no_expected_deletions = HashSet::new();
+    if outcome(&JobPods::new(job, pods, &no_expected_deletions), now()).is_some() {
+        update_status_until_stable(job, pods);
     }
-    let facts = JobPods::new(job, pods, &none);
-    let outcome = outcome(&facts, now());
-    let plan = plan_pods(&facts, outcome.as_ref(), now());
+    let job_pods = JobPods::new(job, pods, &no_expected_deletions);
+    let outcome = outcome(&job_pods, now());
+    let plan = plan_pods(&job_pods, outcome.as_ref(), now());
     let mut created = 0;
     match plan.command {
         Some(Command::Create(new)) => {
@@ -57,37 +57,43 @@ fn reconcile(job: &mut Job, pods: &mut Vec<Arc<Pod>>) -> usize {
             for new in new {
                 let name = format!("new-{}-{}", pods.len(), job.status.failed);
                 let mut pod = pod(&name, "Pending", new.index);
-                if let (Some(facts), Some((failures, ignored))) = (&mut pod.job, new.index_failures)
+                if let (Some(job_pods), Some((failures, ignored))) =
+                    (&mut pod.job, new.index_failures)
                 {
-                    (facts.index_failures, facts.index_ignored_failures) = (failures, ignored);
+                    (job_pods.index_failures, job_pods.index_ignored_failures) =
+                        (failures, ignored);
                 }
                 pods.push(Arc::new(pod));
             }
         }
-        Some(Command::Delete(deleted) | Command::Discard(deleted)) => {
+        Some(Command::DeleteAsFailed(deleted) | Command::DeleteUncounted(deleted)) => {
             pods.retain(|p| !deleted.iter().any(|d| d.metadata.uid == p.metadata.uid));
         }
         None => {}
     }
-    count(job, pods);
+    update_status_until_stable(job, pods);
     created
 }
 
 /// Counts until the status does not change any more.
-fn count(job: &mut Job, pods: &mut [Arc<Pod>]) {
-    let none = HashSet::new();
+fn update_status_until_stable(job: &mut Job, pods: &mut [Arc<Pod>]) {
+    let no_expected_deletions = HashSet::new();
     loop {
-        let facts = JobPods::new(job, pods, &none);
-        let outcome = outcome(&facts, now());
-        let tracking = track(&facts, outcome.as_ref(), now());
-        let is_done = tracking.counted.is_empty();
-        job.status = tracking.status;
+        let job_pods = JobPods::new(job, pods, &no_expected_deletions);
+        let outcome = outcome(&job_pods, now());
+        let update = plan_status(&job_pods, outcome.as_ref(), now());
+        let is_done = update.finalizers_to_remove.is_empty();
+        job.status = update.status;
         // A controller that stops here leaves the finalizers. After a restart it must compute the same state.
-        let repeated = track(&JobPods::new(job, pods, &none), outcome.as_ref(), now());
+        let repeated = plan_status(
+            &JobPods::new(job, pods, &no_expected_deletions),
+            outcome.as_ref(),
+            now(),
+        );
         assert_eq!(repeated.status, job.status, "nothing is counted twice");
         for pod in pods.iter_mut() {
-            if tracking
-                .counted
+            if update
+                .finalizers_to_remove
                 .iter()
                 .any(|c| c.metadata.uid == pod.metadata.uid)
             {
@@ -138,7 +144,7 @@ fn failures_are_replaced_up_to_the_limit() {
     );
     set_phase(&mut pods, "Pending", "Failed");
     assert_eq!(reconcile(&mut job, &mut pods), 0);
-    let failed = job.finished().expect("it has failed");
+    let failed = job.finished_condition().expect("it has failed");
     assert_eq!(
         (&*failed.kind, &*failed.reason),
         ("Failed", "BackoffLimitExceeded")
@@ -149,27 +155,27 @@ fn failures_are_replaced_up_to_the_limit() {
 #[test]
 fn replacements_wait_longer_with_each_failure_since_the_last_success() {
     let job = job(json!({"completions": 9}));
-    let failed_at = |name: &str, phase: &str, seconds: i64| {
+    let finished_seconds_ago = |name: &str, phase: &str, seconds: i64| {
         let mut pod = pod(name, phase, None);
         pod.job.as_mut().expect("facts").finished_at = now()
             .checked_sub(jiff::SignedDuration::from_secs(seconds))
             .ok();
         Arc::new(pod)
     };
-    let none = HashSet::new();
+    let no_expected_deletions = HashSet::new();
     let backoff = |pods: &[Arc<Pod>]| {
-        let facts = JobPods::new(&job, pods, &none);
-        plan_pods(&facts, None, now())
+        let job_pods = JobPods::new(&job, pods, &no_expected_deletions);
+        plan_pods(&job_pods, None, now())
             .requeue_after
             .map(|d| d.as_secs())
     };
-    let mut pods = vec![failed_at("a", "Failed", 5)];
+    let mut pods = vec![finished_seconds_ago("a", "Failed", 5)];
     assert_eq!(backoff(&pods), Some(5));
-    pods.push(failed_at("b", "Failed", 1));
+    pods.push(finished_seconds_ago("b", "Failed", 1));
     assert_eq!(backoff(&pods), Some(19));
-    pods.push(failed_at("c", "Succeeded", 3));
+    pods.push(finished_seconds_ago("c", "Succeeded", 3));
     assert_eq!(backoff(&pods), Some(9));
-    pods.push(failed_at("d", "Succeeded", 0));
+    pods.push(finished_seconds_ago("d", "Succeeded", 0));
     assert_eq!(backoff(&pods), None);
 }
 
@@ -178,10 +184,10 @@ fn each_index_of_an_indexed_job_completes_once() {
     let spec = json!({"completions": 3, "parallelism": 3, "completionMode": "Indexed"});
     let (mut job, mut pods) = (job(spec), Vec::new());
     assert_eq!(reconcile(&mut job, &mut pods), 3);
-    let twin = pod("twin", "Pending", Some(1));
-    pods.push(Arc::new(twin));
+    let duplicate = pod("twin", "Pending", Some(1));
+    pods.push(Arc::new(duplicate));
     reconcile(&mut job, &mut pods);
-    let mut indexes: Vec<_> = pods.iter().map(|p| index(p)).collect();
+    let mut indexes: Vec<_> = pods.iter().map(|p| completion_index(p)).collect();
     indexes.sort_unstable();
     assert_eq!(
         indexes,
@@ -201,14 +207,14 @@ fn each_index_of_an_indexed_job_completes_once() {
 }
 
 #[test]
-fn indexes_have_limits_of_their_own() {
+fn each_index_has_its_own_backoff_limit() {
     let spec = json!({"completions": 2, "parallelism": 2, "completionMode": "Indexed", "backoffLimitPerIndex": 1, "backoffLimit": i32::MAX});
     let (mut job, mut pods) = (job(spec), Vec::new());
     reconcile(&mut job, &mut pods);
     let fail_index_0 = |pods: &mut Vec<Arc<Pod>>| {
         for pod in pods
             .iter_mut()
-            .filter(|p| index(p) == Some(0) && p.phase == "Pending")
+            .filter(|p| completion_index(p) == Some(0) && p.phase == "Pending")
         {
             Arc::make_mut(pod).phase = "Failed".into();
         }
@@ -223,10 +229,13 @@ fn indexes_have_limits_of_their_own() {
     fail_index_0(&mut pods);
     assert_eq!(reconcile(&mut job, &mut pods), 0, "the index has failed");
     assert_eq!(job.status.failed_indexes.as_deref(), Some("0"));
-    assert!(job.finished().is_none(), "the other index keeps running");
+    assert!(
+        job.finished_condition().is_none(),
+        "the other index keeps running"
+    );
     set_phase(&mut pods, "Pending", "Succeeded");
     reconcile(&mut job, &mut pods);
-    let failed = job.finished().expect("it has finished");
+    let failed = job.finished_condition().expect("it has finished");
     assert_eq!(
         (&*failed.kind, &*failed.reason),
         ("Failed", "FailedIndexes")
@@ -245,7 +254,7 @@ fn policies_decide_on_failures_and_success() {
         (
             created,
             job.status.failed,
-            job.finished().map(|c| c.message.clone()),
+            job.finished_condition().map(|c| c.message.clone()),
         )
     };
     assert_eq!(run("Ignore"), (1, 0, None));
@@ -263,7 +272,7 @@ fn policies_decide_on_failures_and_success() {
     reconcile(&mut job, &mut pods);
     let first = pods
         .iter_mut()
-        .find(|p| index(p) == Some(0))
+        .find(|p| completion_index(p) == Some(0))
         .expect("index 0");
     Arc::make_mut(first).phase = "Succeeded".into();
     reconcile(&mut job, &mut pods);
@@ -273,7 +282,10 @@ fn policies_decide_on_failures_and_success() {
         (1, 0),
         "the others do not count as failed"
     );
-    assert_eq!(job.finished().map(|c| &*c.reason), Some("SuccessPolicy"));
+    assert_eq!(
+        job.finished_condition().map(|c| &*c.reason),
+        Some("SuccessPolicy")
+    );
 }
 
 #[test]
@@ -291,7 +303,10 @@ fn suspended_jobs_have_no_pods_and_their_deadline_is_paused() {
     assert!(job.true_condition("Suspended").is_none());
     job.status.start_time = Some("2026-12-21T11:59:00Z".into());
     reconcile(&mut job, &mut pods);
-    assert_eq!(job.finished().map(|c| &*c.reason), Some("DeadlineExceeded"));
+    assert_eq!(
+        job.finished_condition().map(|c| &*c.reason),
+        Some("DeadlineExceeded")
+    );
 }
 
 #[test]
@@ -299,7 +314,10 @@ fn a_job_with_a_deadline_of_zero_fails_without_a_pod() {
     let (mut job, mut pods) = (job(json!({"activeDeadlineSeconds": 0})), Vec::new());
     job.status.start_time = None;
     assert_eq!(reconcile(&mut job, &mut pods), 0);
-    assert_eq!(job.finished().map(|c| &*c.reason), Some("DeadlineExceeded"));
+    assert_eq!(
+        job.finished_condition().map(|c| &*c.reason),
+        Some("DeadlineExceeded")
+    );
 }
 
 #[test]

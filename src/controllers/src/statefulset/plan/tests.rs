@@ -11,9 +11,9 @@ struct StatefulSetModel {
     set: Value,
     pods: BTreeMap<String, Value>,
     claims: BTreeMap<String, Value>,
-    current: String,
-    update: String,
-    serial: u32,
+    current_revision: String,
+    update_revision: String,
+    created_pods: u32,
 }
 
 fn revision(name: &str) -> ControllerRevision {
@@ -34,9 +34,9 @@ impl StatefulSetModel {
             set: json!({"metadata": metadata, "spec": all, "status": {}}),
             pods: BTreeMap::new(),
             claims: BTreeMap::new(),
-            current: "one".into(),
-            update: "one".into(),
-            serial: 0,
+            current_revision: "one".into(),
+            update_revision: "one".into(),
+            created_pods: 0,
         }
     }
 
@@ -47,12 +47,12 @@ impl StatefulSetModel {
         let observed = ObservedStatefulSet {
             pods: &pods,
             expected_deletions: &HashSet::new(),
-            claim: &|name| {
+            get_claim: &|name| {
                 let claim = self.claims.get(name)?.clone();
                 Some(Arc::new(serde_json::from_value(claim).expect("a claim")))
             },
-            current: &revision(&self.current),
-            update: &revision(&self.update),
+            current_revision: &revision(&self.current_revision),
+            update_revision: &revision(&self.update_revision),
             collision_count: 0,
         };
         plan(
@@ -63,17 +63,17 @@ impl StatefulSetModel {
     }
 
     /// Executes a plan. New pods are ready at once unless their revision is `broken`. Returns the number of commands.
-    fn step(&mut self) -> usize {
+    fn reconcile_once(&mut self) -> usize {
         let StatefulSetPlan { commands, status } = self.plan();
-        self.current.clone_from(&status.current_revision);
+        self.current_revision.clone_from(&status.current_revision);
         self.set["status"] = json!(status);
         let count = commands.len();
         for command in commands {
             match command {
                 Command::CreatePod { mut pod, claims } => {
                     self.add_claims(claims);
-                    self.serial += 1;
-                    pod["metadata"]["uid"] = format!("pod-{}", self.serial).into();
+                    self.created_pods += 1;
+                    pod["metadata"]["uid"] = format!("pod-{}", self.created_pods).into();
                     let is_ready = pod["spec"]["image"] != "broken";
                     let ready =
                         json!({"type": "Ready", "status": if is_ready { "True" } else { "False" }});
@@ -88,7 +88,7 @@ impl StatefulSetModel {
                         .expect("it exists");
                     claim["metadata"]["ownerReferences"] = json!(change.owners);
                 }
-                Command::SetIdentity(pod, labels) => {
+                Command::SetIdentityLabels(pod, labels) => {
                     let pod = self.pods.get_mut(&pod.metadata.name).expect("it exists");
                     for (key, value) in labels {
                         pod["metadata"]["labels"][key] = value.into();
@@ -106,16 +106,16 @@ impl StatefulSetModel {
         }
     }
 
-    fn run(&mut self) {
+    fn converge(&mut self) {
         for _ in 0..200 {
-            if self.step() == 0 {
+            if self.reconcile_once() == 0 {
                 return;
             }
         }
         panic!("the plan never becomes empty: {:?}", self.plan());
     }
 
-    fn names(&self) -> Vec<&str> {
+    fn pod_names(&self) -> Vec<&str> {
         self.pods.keys().map(String::as_str).collect()
     }
 
@@ -128,41 +128,50 @@ impl StatefulSetModel {
 #[test]
 fn pods_are_created_and_deleted_one_after_the_other() {
     let mut model = StatefulSetModel::new(3, &json!({}));
-    assert_eq!((model.step(), model.names()), (1, vec!["web-0"]));
-    model.run();
-    assert_eq!(model.names(), ["web-0", "web-1", "web-2"]);
+    assert_eq!(
+        (model.reconcile_once(), model.pod_names()),
+        (1, vec!["web-0"])
+    );
+    model.converge();
+    assert_eq!(model.pod_names(), ["web-0", "web-1", "web-2"]);
     assert_eq!(model.set["status"]["readyReplicas"], 3);
     model.set["spec"]["replicas"] = 1.into();
-    assert_eq!((model.step(), model.names()), (1, vec!["web-0", "web-1"]));
-    model.run();
-    assert_eq!(model.names(), ["web-0"]);
+    assert_eq!(
+        (model.reconcile_once(), model.pod_names()),
+        (1, vec!["web-0", "web-1"])
+    );
+    model.converge();
+    assert_eq!(model.pod_names(), ["web-0"]);
 }
 
 #[test]
 fn parallel_pods_are_created_at_once_and_ordinals_can_start_later() {
     let spec = json!({"podManagementPolicy": "Parallel", "ordinals": {"start": 5}});
     let mut model = StatefulSetModel::new(3, &spec);
-    assert_eq!(model.step(), 3);
-    assert_eq!(model.names(), ["web-5", "web-6", "web-7"]);
+    assert_eq!(model.reconcile_once(), 3);
+    assert_eq!(model.pod_names(), ["web-5", "web-6", "web-7"]);
 }
 
 #[test]
 fn an_update_replaces_pods_from_the_last_and_stops_at_a_broken_one() {
     let mut model = StatefulSetModel::new(3, &json!({}));
-    model.run();
-    model.update = "two".into();
-    assert_eq!((model.step(), model.names()), (1, vec!["web-0", "web-1"]));
-    model.step();
+    model.converge();
+    model.update_revision = "two".into();
+    assert_eq!(
+        (model.reconcile_once(), model.pod_names()),
+        (1, vec!["web-0", "web-1"])
+    );
+    model.reconcile_once();
     assert_eq!(model.images(), ["one", "one", "two"]);
-    model.run();
+    model.converge();
     assert_eq!(model.images(), ["two"; 3]);
-    assert_eq!(model.current, "two", "the update is complete");
-    model.update = "broken".into();
-    model.run();
+    assert_eq!(model.current_revision, "two", "the update is complete");
+    model.update_revision = "broken".into();
+    model.converge();
     assert_eq!(model.images(), ["two", "two", "broken"]);
     assert_eq!(
         (
-            model.current.as_str(),
+            model.current_revision.as_str(),
             &model.set["status"]["updatedReplicas"]
         ),
         ("two", &json!(1))
@@ -172,39 +181,39 @@ fn an_update_replaces_pods_from_the_last_and_stops_at_a_broken_one() {
 #[test]
 fn a_partition_limits_the_update_and_new_pods_keep_their_revision() {
     let mut model = StatefulSetModel::new(3, &json!({}));
-    model.run();
-    model.update = "two".into();
+    model.converge();
+    model.update_revision = "two".into();
     model.set["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = 2.into();
-    model.run();
+    model.converge();
     assert_eq!(model.images(), ["one", "one", "two"]);
     model.pods.remove("web-0");
-    model.run();
+    model.converge();
     assert_eq!(model.images(), ["one", "one", "two"]);
 }
 
 #[test]
 fn several_pods_are_updated_at_once_if_they_may_be_unavailable() {
     let mut model = StatefulSetModel::new(5, &json!({"podManagementPolicy": "Parallel"}));
-    model.run();
-    model.update = "two".into();
+    model.converge();
+    model.update_revision = "two".into();
     model.set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = 2.into();
     assert_eq!(
-        (model.step(), model.names()),
+        (model.reconcile_once(), model.pod_names()),
         (2, vec!["web-0", "web-1", "web-2"])
     );
-    model.run();
+    model.converge();
     assert_eq!(model.images(), ["two"; 5]);
 }
 
 #[test]
 fn with_on_delete_only_deleted_pods_are_updated() {
     let mut model = StatefulSetModel::new(2, &json!({"updateStrategy": {"type": "OnDelete"}}));
-    model.run();
-    model.update = "two".into();
-    model.run();
+    model.converge();
+    model.update_revision = "two".into();
+    model.converge();
     assert_eq!(model.images(), ["one", "one"]);
     model.pods.remove("web-1");
-    model.run();
+    model.converge();
     assert_eq!(model.images(), ["one", "two"]);
 }
 
@@ -212,9 +221,9 @@ fn with_on_delete_only_deleted_pods_are_updated() {
 fn claims_outlive_their_pods_and_follow_the_retention_policy() {
     let claim = json!({"metadata": {"name": "data"}, "spec": {}});
     let mut model = StatefulSetModel::new(2, &json!({"volumeClaimTemplates": [claim]}));
-    model.run();
+    model.converge();
     model.pods.remove("web-1");
-    model.run();
+    model.converge();
     assert_eq!(
         model.claims.keys().collect::<Vec<_>>(),
         ["data-web-0", "data-web-1"]
@@ -222,22 +231,22 @@ fn claims_outlive_their_pods_and_follow_the_retention_policy() {
     let policy = json!({"whenScaled": "Delete", "whenDeleted": "Retain"});
     model.set["spec"]["persistentVolumeClaimRetentionPolicy"] = policy;
     model.set["spec"]["replicas"] = 1.into();
-    model.run();
+    model.converge();
     let owner = &model.claims["data-web-1"]["metadata"]["ownerReferences"][0];
     assert_eq!(
         (&owner["kind"], &owner["name"]),
         (&json!("Pod"), &json!("web-1"))
     );
     model.set["spec"]["replicas"] = 2.into();
-    model.run();
+    model.converge();
     assert_eq!(
-        model.names(),
+        model.pod_names(),
         ["web-0"],
         "the old claim has to be deleted first"
     );
     model.claims.remove("data-web-1");
-    model.run();
-    assert_eq!(model.names(), ["web-0", "web-1"]);
+    model.converge();
+    assert_eq!(model.pod_names(), ["web-0", "web-1"]);
 }
 
 proptest! {
@@ -252,7 +261,7 @@ proptest! {
     ) {
         let policy = if is_parallel { "Parallel" } else { "OrderedReady" };
         let mut model = StatefulSetModel::new(replicas, &json!({"podManagementPolicy": policy}));
-        model.update = "two".into();
+        model.update_revision = "two".into();
         for (ordinal, is_updated) in existing {
             let name = format!("web-{ordinal}");
             let image = if is_updated { "two" } else { "one" };
@@ -262,9 +271,9 @@ proptest! {
                 "status": {"phase": "Running", "conditions": conditions}});
             model.pods.insert(name, pod);
         }
-        model.run();
+        model.converge();
         let want: Vec<String> = (0..replicas).map(|n| format!("web-{n}")).collect();
-        prop_assert_eq!(model.names(), want);
+        prop_assert_eq!(model.pod_names(), want);
         prop_assert!(model.images().iter().all(|i| *i == "two"));
     }
 }
@@ -275,31 +284,31 @@ fn the_cost_of_a_parallel_plan_does_not_grow_with_the_replicas() {
         json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0, "maxUnavailable": 2}});
     let spec = json!({"podManagementPolicy": "Parallel", "updateStrategy": strategy});
     let mut model = StatefulSetModel::new(i32::MAX, &spec);
-    assert_eq!(model.step(), BURST_REPLICAS);
-    assert_eq!(model.step(), BURST_REPLICAS);
+    assert_eq!(model.reconcile_once(), BURST_REPLICAS);
+    assert_eq!(model.reconcile_once(), BURST_REPLICAS);
     assert_eq!(model.pods.len(), 2 * BURST_REPLICAS);
 
     // An existing pod with a higher ordinal than the last created pod still gets its command.
     model.pods.retain(|name, _| name == "web-999");
     model.pods.get_mut("web-999").expect("it exists")["status"]["phase"] = "Failed".into();
-    assert_eq!(model.step(), BURST_REPLICAS + 1);
+    assert_eq!(model.reconcile_once(), BURST_REPLICAS + 1);
     assert!(!model.pods.contains_key("web-999"));
 }
 
 #[test]
 fn ordinals_can_exceed_32_bit_integers() {
     let mut model = StatefulSetModel::new(3, &json!({"ordinals": {"start": i32::MAX}}));
-    model.run();
+    model.converge();
     assert_eq!(
-        model.names(),
+        model.pod_names(),
         ["web-2147483647", "web-2147483648", "web-2147483649"]
     );
     assert_eq!(model.set["status"]["readyReplicas"], 3);
-    model.update = "two".into();
+    model.update_revision = "two".into();
     model.set["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = 2.into();
-    model.run();
+    model.converge();
     assert_eq!(model.images(), ["one", "one", "two"]);
     model.set["spec"]["replicas"] = 1.into();
-    model.run();
-    assert_eq!(model.names(), ["web-2147483647"]);
+    model.converge();
+    assert_eq!(model.pod_names(), ["web-2147483647"]);
 }

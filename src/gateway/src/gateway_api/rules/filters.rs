@@ -1,14 +1,14 @@
 //! Translates the filters of Gateway API routes. No I/O.
 
-use super::Rules;
+use super::RuleTranslator;
 use crate::config::{Filter, HeaderChanges, PathRewrite, Redirect};
 use crate::views::gateway_api::{FilterView, HeaderModifier, PathModifier, ValueView};
 
-impl Rules<'_> {
-    pub(super) fn filters(&mut self, views: &[FilterView]) -> Vec<Filter> {
+impl RuleTranslator<'_> {
+    pub(super) fn translate_filters(&mut self, views: &[FilterView]) -> Vec<Filter> {
         let mut out = Vec::new();
         for view in views {
-            match self.filter(view) {
+            match self.translate_filter(view) {
                 Some(filter) => out.push(filter),
                 // Skipping an invalid filter could expose what it protects, so requests fail instead.
                 None => out.push(Filter::Respond(500)),
@@ -17,7 +17,7 @@ impl Rules<'_> {
         out
     }
 
-    fn filter(&mut self, view: &FilterView) -> Option<Filter> {
+    fn translate_filter(&mut self, view: &FilterView) -> Option<Filter> {
         match view.type_.as_str() {
             "RequestHeaderModifier" => {
                 let changes = self.header_changes(view.request_header_modifier.as_ref()?);
@@ -33,7 +33,7 @@ impl Rules<'_> {
                     scheme: redirect.scheme.clone(),
                     hostname: redirect.hostname.clone(),
                     port: redirect.port,
-                    path: redirect.path.as_ref().and_then(new_path),
+                    path: redirect.path.as_ref().and_then(path_rewrite),
                     status: redirect.status_code.unwrap_or(302),
                 }))
             }
@@ -41,7 +41,7 @@ impl Rules<'_> {
                 let rewrite = view.url_rewrite.as_ref()?;
                 Some(Filter::Rewrite {
                     hostname: rewrite.hostname.clone(),
-                    path: rewrite.path.as_ref().and_then(new_path),
+                    path: rewrite.path.as_ref().and_then(path_rewrite),
                 })
             }
             "RequestMirror" => {
@@ -54,20 +54,20 @@ impl Rules<'_> {
                     }
                     (None, None) => 1_000_000,
                 };
-                match self.backend(&mirror.backend_ref, None) {
+                match self.resolve_backend(&mirror.backend_ref, None) {
                     Ok(backend) => Some(Filter::Mirror {
                         backend,
                         per_million: u32::try_from(per_million.min(1_000_000)).unwrap_or_default(),
                     }),
                     // Requests are still served, without mirroring.
                     Err(condition) => {
-                        self.unresolved(condition);
+                        self.record_unresolved_ref(condition);
                         Some(Filter::RequestHeaders(HeaderChanges::default()))
                     }
                 }
             }
             other => {
-                self.refuse(format!("filters of type {other} are not supported"));
+                self.reject_route(format!("filters of type {other} are not supported"));
                 None
             }
         }
@@ -83,7 +83,7 @@ impl Rules<'_> {
         if let Some(name) =
             names.find(|name| matches!(&**name, "content-length" | "transfer-encoding"))
         {
-            self.refuse(format!("a filter cannot set the header {name}"));
+            self.reject_route(format!("a filter cannot set the header {name}"));
             return None;
         }
         let pairs = |views: &[ValueView]| {
@@ -99,7 +99,7 @@ impl Rules<'_> {
     }
 }
 
-fn new_path(path: &PathModifier) -> Option<PathRewrite> {
+fn path_rewrite(path: &PathModifier) -> Option<PathRewrite> {
     let full = path.replace_full_path.clone().map(PathRewrite::Full);
     full.or_else(|| path.replace_prefix_match.clone().map(PathRewrite::Prefix))
 }

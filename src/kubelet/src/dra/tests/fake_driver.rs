@@ -35,7 +35,7 @@ pub(super) struct FakeDriverState {
     /// The error of each claim in responses, or empty.
     pub(super) error: String,
     /// The registration status that the kubelet has sent.
-    pub(super) registered: Option<registration::RegistrationStatus>,
+    pub(super) registration_status: Option<registration::RegistrationStatus>,
 }
 
 /// The driver. Each claim has one CDI device for the request `a`, and one for a subrequest of `b`. Clones are the same driver.
@@ -142,7 +142,7 @@ impl Registration for FakeDriver {
         &self,
         request: Request<registration::RegistrationStatus>,
     ) -> Result<Response<registration::RegistrationStatusResponse>, Status> {
-        self.state.lock().registered = Some(request.into_inner());
+        self.state.lock().registration_status = Some(request.into_inner());
         Ok(Response::new(registration::RegistrationStatusResponse {}))
     }
 }

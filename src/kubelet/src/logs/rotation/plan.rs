@@ -95,7 +95,7 @@ fn exceeds_limits_or_has_restarted(files: &ContainerFiles, limits: LogLimits) ->
 /// known yet, so that no pod counts as deleted.
 pub(super) fn plan(
     dirs: &[PodLogDir],
-    known: &RuntimeContainers,
+    all_containers: &RuntimeContainers,
     sandboxes: &HashSet<String>,
     pods: Option<&HashSet<String>>,
     limits: LogLimits,
@@ -115,7 +115,7 @@ pub(super) fn plan(
             continue;
         }
         for (container, files) in &dir.containers {
-            let containers = known
+            let containers = all_containers
                 .get(&(dir.name.clone(), container.clone()))
                 .map_or(&[][..], Vec::as_slice);
             plan_container(
@@ -133,18 +133,18 @@ pub(super) fn plan(
 fn plan_container(
     dir: &Path,
     files: &ContainerFiles,
-    known: &[RuntimeContainer],
+    containers: &[RuntimeContainer],
     limits: LogLimits,
     commands: &mut Vec<LogCommand>,
 ) {
-    let newest = known.iter().map(|k| k.attempt).max();
+    let newest = containers.iter().map(|k| k.attempt).max();
     let mut rotated: BTreeMap<u32, Vec<&String>> = BTreeMap::new();
     let mut rotating = HashSet::new();
     for (file, bytes) in files {
         let Some((attempt, is_rotated)) = parse_file_name(file) else {
             continue;
         };
-        let container = known.iter().find(|k| k.attempt == attempt);
+        let container = containers.iter().find(|k| k.attempt == attempt);
         if container.is_none() && newest.is_some_and(|n| n > attempt) {
             // A newer container has replaced the container of this file.
             commands.push(LogCommand::Remove {
@@ -192,7 +192,7 @@ mod tests {
         }
     }
 
-    fn known(dir: &str, containers: &[(u32, bool)]) -> RuntimeContainers {
+    fn runtime_containers(dir: &str, containers: &[(u32, bool)]) -> RuntimeContainers {
         let list = containers
             .iter()
             .map(|(attempt, is_running)| RuntimeContainer {
@@ -226,7 +226,7 @@ mod tests {
         };
         let commands = plan(
             &d,
-            &known("n_p_u", &[(1, true)]),
+            &runtime_containers("n_p_u", &[(1, true)]),
             &uids(&["u"]),
             None,
             LIMITS,
@@ -241,7 +241,7 @@ mod tests {
         );
         let commands = plan(
             &d,
-            &known("n_p_u", &[(1, false)]),
+            &runtime_containers("n_p_u", &[(1, false)]),
             &uids(&["u"]),
             None,
             LIMITS,
@@ -255,7 +255,7 @@ mod tests {
         assert_eq!(
             plan(
                 &small,
-                &known("n_p_u", &[(1, true)]),
+                &runtime_containers("n_p_u", &[(1, true)]),
                 &uids(&["u"]),
                 None,
                 LIMITS
@@ -279,7 +279,7 @@ mod tests {
         )];
         let commands = plan(
             &d,
-            &known("n_p_u", &[(1, false), (2, true)]),
+            &runtime_containers("n_p_u", &[(1, false), (2, true)]),
             &uids(&["u"]),
             None,
             LIMITS,
@@ -306,8 +306,14 @@ mod tests {
             dir("n_s_run", 99, &[]),
             dir("other", 99, &[]),
         ];
-        let (runs, api) = (uids(&["run"]), uids(&["api"]));
-        let commands = plan(&d, &RuntimeContainers::new(), &runs, Some(&api), LIMITS);
+        let (sandbox_uids, api) = (uids(&["run"]), uids(&["api"]));
+        let commands = plan(
+            &d,
+            &RuntimeContainers::new(),
+            &sandbox_uids,
+            Some(&api),
+            LIMITS,
+        );
         assert_eq!(
             commands,
             [LogCommand::RemoveDir {
@@ -315,7 +321,7 @@ mod tests {
             }]
         );
         assert_eq!(
-            plan(&d, &RuntimeContainers::new(), &runs, None, LIMITS),
+            plan(&d, &RuntimeContainers::new(), &sandbox_uids, None, LIMITS),
             [],
             "the pods of the API are not known yet"
         );

@@ -9,29 +9,31 @@ fn containers_wait_for_the_post_start_hook_of_an_earlier_container() {
     let hook = json!({"postStart": {"exec": {"command": ["wait"]}}});
     let spec =
         json!({"containers": [{"name": "a"}, {"name": "proxy", "lifecycle": hook}, {"name": "b"}]});
-    let case = Case::of(pod(spec)).sandbox("s", 0, true);
-    assert_eq!(case.commands(), [start_of("a", 0), start_of("proxy", 0)]);
+    let case = PlanFixture::with_pod(pod(spec)).with_sandbox("s", 0, true);
+    assert_eq!(
+        case.commands(),
+        [start_command("a", 0), start_command("proxy", 0)]
+    );
     let mut case = case
-        .container("a", 0, ContainerState::Running, 0)
-        .container("proxy", 0, ContainerState::Running, 0);
-    case.state.operations.insert(starting("proxy"));
+        .with_container("a", 0, ContainerState::Running, 0)
+        .with_container("proxy", 0, ContainerState::Running, 0);
+    case.state.operations.insert(start_operation("proxy"));
     assert_eq!(case.commands(), []);
     case.state.operations.clear();
-    assert_eq!(case.commands(), [start_of("b", 0)]);
+    assert_eq!(case.commands(), [start_command("b", 0)]);
 }
 
 #[test]
-fn a_shorter_grace_period_overtakes_the_stop_of_a_sidecar() {
+fn a_shorter_grace_period_overrides_the_running_stop_of_a_sidecar() {
     let spec = json!({"initContainers": [{"name": "side", "restartPolicy": "Always"}], "containers": [{"name": "web"}]});
-    let mut case =
-        Case::of(pod(spec))
-            .sandbox("s", 0, true)
-            .container("side", 0, ContainerState::Running, 0);
+    let mut case = PlanFixture::with_pod(pod(spec))
+        .with_sandbox("s", 0, true)
+        .with_container("side", 0, ContainerState::Running, 0);
     case.pod.metadata.deletion_timestamp = Some("now".into());
-    case.state.worker = PodWorkerState::Terminating { since: at(90) };
-    case.state.operations.insert(stopping("side", 25));
+    case.state.worker_state = PodWorkerState::Terminating { since: time_at(90) };
+    case.state.operations.insert(stop_operation("side", 25));
     assert_eq!(case.commands(), []);
     case.pod.metadata.deletion_grace_period_seconds = Some(0);
     let operations: Vec<Operation> = case.commands().iter().map(Command::operation).collect();
-    assert_eq!(operations, [stopping("side", 0)]);
+    assert_eq!(operations, [stop_operation("side", 0)]);
 }

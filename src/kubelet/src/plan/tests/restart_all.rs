@@ -5,7 +5,7 @@
 use super::*;
 use crate::restart_rounds::mark_containers_of_earlier_rounds;
 
-fn commands(case: &mut Case) -> Vec<String> {
+fn commands(case: &mut PlanFixture) -> Vec<String> {
     mark_containers_of_earlier_rounds(&case.pod, &mut case.state.runtime.observed);
     let described = case.commands().into_iter().map(|command| match command {
         Command::StartContainer {
@@ -28,22 +28,22 @@ fn all_containers_are_killed_and_start_again_with_the_init_containers() {
         json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}});
     let source = json!({"name": "source", "restartPolicy": "Never", "restartPolicyRules": [rule]});
     let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "init"}], "containers": [source, {"name": "other"}]});
-    let mut case = Case::of(pod(spec))
-        .sandbox("s", 0, true)
-        .container("init", 0, ContainerState::Exited, 0)
-        .container("source", 0, ContainerState::Exited, 42)
-        .container("other", 0, ContainerState::Running, 0);
+    let mut case = PlanFixture::with_pod(pod(spec))
+        .with_sandbox("s", 0, true)
+        .with_container("init", 0, ContainerState::Exited, 0)
+        .with_container("source", 0, ContainerState::Exited, 42)
+        .with_container("other", 0, ContainerState::Running, 0);
     assert_eq!(commands(&mut case), ["stop other-0 in 0 s"]);
     case.observed().containers[0].state = ContainerState::Exited;
-    case.state.operations.insert(starting("other"));
+    case.state.operations.insert(start_operation("other"));
     assert!(
         commands(&mut case).is_empty(),
         "a start of the old round is not finished"
     );
     case.state.operations.clear();
     assert_eq!(commands(&mut case), ["start init-1 in round 1"]);
-    case = case.container("init", 1, ContainerState::Running, 0);
-    case.observed().containers[0].round = 1;
+    case = case.with_container("init", 1, ContainerState::Running, 0);
+    case.observed().containers[0].restart_round = 1;
     assert!(commands(&mut case).is_empty());
     case.observed().containers[0].state = ContainerState::Exited;
     assert_eq!(

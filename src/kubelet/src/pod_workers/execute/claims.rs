@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use parking_lot::Mutex;
 
 use crate::cri::v1 as cri;
@@ -26,7 +26,7 @@ impl PodWorkers {
         let inner = &self.0;
         inner.dra.drivers.start(&inner.tasks);
         let (workers, mut changes) = (self.clone(), inner.dra.drivers.health.subscribe());
-        let follow = async move {
+        let requeue_on_changes = async move {
             while changes.changed().await.is_ok() {
                 for uid in workers.0.dra.pod_uids() {
                     workers.0.queue.add(uid);
@@ -36,7 +36,7 @@ impl PodWorkers {
         };
         let token = inner.tasks.token().clone();
         inner.tasks.spawn("dra-health-changes", async move {
-            token.run_until_cancelled(follow).await;
+            token.run_until_cancelled(requeue_on_changes).await;
         });
     }
 
@@ -54,18 +54,20 @@ impl PodWorkers {
             return false;
         };
         if let Err(error) = &result {
-            self.finish_pod_step(state, &result, PREPARE_RETRY);
+            self.record_pod_operation_result(state, &result, PREPARE_RETRY);
             let message =
                 format!("Failed to prepare dynamic resources: prepare dynamic resources: {error}");
             let reason = "FailedPrepareDynamicResources";
-            self.0.recorder.warning(events::pod(pod), reason, message);
+            self.0
+                .recorder
+                .warning(events::pod_ref(pod), reason, message);
         }
         result.is_ok()
     }
 
     pub(super) async fn unprepare_claims(&self, state: &Mutex<PodState>, pod: &Pod) {
         let result = Box::pin(self.0.dra.unprepare(&pod.metadata.uid)).await;
-        self.finish_pod_step(state, &result, PREPARE_RETRY);
+        self.record_pod_operation_result(state, &result, PREPARE_RETRY);
         if let Err(error) = result {
             tracing::warn!(
                 pod = pod.key(),
@@ -87,7 +89,7 @@ impl PodWorkers {
                 version: "v1".into(),
             };
             let runtime = self.0.runtime.version(request).await;
-            let runtime = runtime.map_err(|e| chain(&e))?;
+            let runtime = runtime.map_err(|e| error_chain(&e))?;
             check_cdi(&runtime.runtime_name, &runtime.runtime_version)?;
         }
         Ok(names

@@ -1,7 +1,7 @@
 //! Cleans up after a terminated pod: removes its volumes, cgroup and logs, and deletes the pod object.
 
 use kontiki_api::catalogue::known;
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_reconcile::client::{DeleteOptions, Preconditions};
 use parking_lot::Mutex;
 
@@ -16,12 +16,12 @@ impl PodWorkers {
         let metadata = &pod.metadata;
         let is_deleted = state.lock().is_deleted || metadata.is_deleting();
         let result = self.try_clean_up(pod, is_deleted).await;
-        self.finish_pod_step(state, &result, TERMINATION_RETRY);
+        self.record_pod_operation_result(state, &result, TERMINATION_RETRY);
         match result {
             Ok(()) => {
-                self.0.assignments.release(&metadata.uid);
+                self.0.resource_manager.release(&metadata.uid);
                 self.update_burstable_cgroup(pod);
-                state.lock().resources = if is_deleted {
+                state.lock().setup = if is_deleted {
                     PodSetupState::Removed
                 } else {
                     PodSetupState::Released
@@ -42,7 +42,7 @@ impl PodWorkers {
         // The pod's directory is removed last: a restarted kubelet finds the leftovers of a pod through its directory.
         let groups = resources::pod_cgroup_candidates(&inner.config.cgroup_root, &metadata.uid);
         let removed = groups.iter().try_for_each(|g| inner.cgroups.remove(g));
-        removed.map_err(|e| chain(&e))?;
+        removed.map_err(|e| error_chain(&e))?;
         let mut dirs = Vec::new();
         if is_deleted {
             let root = &inner.config.pod_logs_dir;
@@ -62,11 +62,11 @@ impl PodWorkers {
             dirs.extend(inner.volumes.volume_dirs(&metadata.uid));
         }
         let torn_down = inner.volumes.tear_down(&metadata.uid, dirs).await;
-        torn_down.map_err(|e| chain(&e))?;
+        torn_down.map_err(|e| error_chain(&e))?;
         inner
             .user_namespaces
             .release(&metadata.uid)
-            .map_err(|e| chain(&e))
+            .map_err(|e| error_chain(&e))
     }
 
     pub(super) async fn delete_pod(&self, state: &Mutex<PodState>, pod: &Pod) {
@@ -85,7 +85,7 @@ impl PodWorkers {
             .await;
         let retry = match &result {
             Err(e) if !e.is_not_found() && !e.is_conflict() => {
-                let (pod, error) = (pod.key(), chain(e));
+                let (pod, error) = (pod.key(), error_chain(e));
                 tracing::warn!(pod, error, "cannot delete a terminated pod, will retry");
                 TERMINATION_RETRY
             }
@@ -95,6 +95,6 @@ impl PodWorkers {
                 max: TERMINATION_RETRY.max,
             },
         };
-        self.finish_pod_step(state, &Err::<(), ()>(()), retry);
+        self.record_pod_operation_result(state, &Err::<(), ()>(()), retry);
     }
 }

@@ -15,7 +15,14 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn wait_for_termination(state: &Mutex<PodState>, id: &str) {
     let terminating = state.lock().terminating.clone();
     terminating.cancelled().await;
-    let is_running = || state.lock().runtime.observed.running().any(|c| c.id == id);
+    let is_running = || {
+        state
+            .lock()
+            .runtime
+            .observed
+            .running_containers()
+            .any(|c| c.id == id)
+    };
     while is_running() {
         tokio::time::sleep(EXIT_POLL_INTERVAL).await;
     }

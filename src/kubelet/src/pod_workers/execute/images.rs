@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_reconcile::events::ObjectRef;
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ use crate::registry_credentials;
 /// The images that a container needs.
 pub(super) struct ContainerImages {
     /// The container's own image.
-    pub(super) own: cri::Image,
+    pub(super) container_image: cri::Image,
     /// The images of the container's image volumes, by volume name.
     pub(super) volume_images: Vec<(String, cri::Image)>,
 }
@@ -33,9 +33,9 @@ impl PodWorkers {
         pod: &Pod,
         container: &Container,
     ) -> Result<ContainerImages, StartError> {
-        let object_ref = events::container(pod, &container.name);
+        let object_ref = events::container_ref(pod, &container.name);
         let policy = PullPolicy::of(container.image_pull_policy.as_deref(), &container.image);
-        let own = self
+        let container_image = self
             .ensure_image(pod, &object_ref, &container.image, policy)
             .await?;
         let mut volume_images = Vec::new();
@@ -47,11 +47,14 @@ impl PodWorkers {
                 continue;
             }
             let policy = PullPolicy::of(source.pull_policy.as_deref(), &source.reference);
-            let (object_ref, image) = (events::pod(pod), &source.reference);
+            let (object_ref, image) = (events::pod_ref(pod), &source.reference);
             let image = self.ensure_image(pod, &object_ref, image, policy).await?;
             volume_images.push((v.name.clone(), image));
         }
-        Ok(ContainerImages { own, volume_images })
+        Ok(ContainerImages {
+            container_image,
+            volume_images,
+        })
     }
 
     /// Mounts the images of a container's volumes, unless another container has mounted them.
@@ -64,7 +67,7 @@ impl PodWorkers {
             let uid = &pod.metadata.uid;
             let mounted = self.0.volumes.mount_image(uid, volume, &image.id).await;
             mounted.map_err(|e| {
-                let error = chain(&e);
+                let error = error_chain(&e);
                 let message = format!("failed to mount the image of volume {volume:?}: {error}");
                 StartError::new("CreateContainerError", message)
             })?;
@@ -146,11 +149,11 @@ impl PodWorkers {
         self.pull(object_ref, named, credentials)
             .await
             .map_err(|e| {
-                let message = format!("Failed to pull image \"{image}\": {}", e.text);
+                let message = format!("Failed to pull image \"{image}\": {}", e.grpc_errors);
                 inner
                     .recorder
                     .warning(object_ref.clone(), "Failed", message);
-                let (reason, message) = pull_failure(image, &e.message, &e.text);
+                let (reason, message) = pull_failure(image, &e.runtime_message, &e.grpc_errors);
                 StartError::new(reason, message).for_image(image)
             })
     }
@@ -167,7 +170,7 @@ impl PodWorkers {
             credentials.push(PullCredentials::None);
         }
         let waiting_since = Instant::now();
-        let _permit = inner.image_pulls.acquire().await;
+        let _permit = inner.image_pull_permits.acquire().await;
         let pulling_since = Instant::now();
         let pull = inner.pulled_images.begin_pull(image);
         let mut errors: Vec<RuntimeError> = Vec::new();
@@ -182,7 +185,8 @@ impl PodWorkers {
             }
             let found = inner.runtime.image(image.reference).await;
             let found = found.map_err(|e| PullError::new(&[e]))?;
-            let found = found.ok_or_else(|| PullError::of("the pulled image cannot be found"))?;
+            let found =
+                found.ok_or_else(|| PullError::from_text("the pulled image cannot be found"))?;
             self.record_pull(pull, &found, &attempt).await;
             let message = format!(
                 "Successfully pulled image \"{}\" in {} ({} including waiting). Image size: {} bytes.",
@@ -215,7 +219,7 @@ impl PodWorkers {
                 pull.finish(&found.id, credentials, &present);
             }
             Err(e) => {
-                tracing::warn!(error = chain(&e), "cannot list the images");
+                tracing::warn!(error = error_chain(&e), "cannot list the images");
                 pull.keep_unverified();
             }
         }
@@ -238,7 +242,7 @@ impl PodWorkers {
             .get(&pod.metadata.namespace, &references, CONFIG_AGE_MAX)
             .await
             .unwrap_or_else(|e| {
-                let (pod, error) = (pod.key(), chain(&e));
+                let (pod, error) = (pod.key(), error_chain(&e));
                 tracing::warn!(pod, error, "cannot read pull secrets, pulling without them");
                 ConfigObjects::default()
             });
@@ -253,7 +257,9 @@ impl PodWorkers {
                 missing.join(", ")
             );
             let reason = "FailedToRetrieveImagePullSecret";
-            inner.recorder.warning(events::pod(pod), reason, message);
+            inner
+                .recorder
+                .warning(events::pod_ref(pod), reason, message);
         }
         let pod_credentials = references.secrets.iter().filter_map(|s| objects.secret(s));
         let pod_credentials = registry_credentials::for_image(image, pod_credentials);
@@ -269,9 +275,9 @@ impl PodWorkers {
 /// Why an image was not pulled.
 struct PullError {
     /// The errors of all attempts, formatted as by Go's gRPC client.
-    text: String,
+    grpc_errors: String,
     /// The runtime's own message for the last attempt.
-    message: String,
+    runtime_message: String,
 }
 
 impl PullError {
@@ -282,21 +288,21 @@ impl PullError {
             .collect();
         texts.dedup();
         PullError {
-            text: match &texts[..] {
+            grpc_errors: match &texts[..] {
                 [one] => one.clone(),
                 all => format!("[{}]", all.join(", ")),
             },
-            message: errors
+            runtime_message: errors
                 .last()
                 .map(|e| e.message().to_owned())
                 .unwrap_or_default(),
         }
     }
 
-    fn of(text: &str) -> PullError {
+    fn from_text(text: &str) -> PullError {
         PullError {
-            text: text.to_owned(),
-            message: String::new(),
+            grpc_errors: text.to_owned(),
+            runtime_message: String::new(),
         }
     }
 }

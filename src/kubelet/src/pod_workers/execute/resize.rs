@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::Quantity;
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_host::cgroups::CgroupLimits;
 use parking_lot::Mutex;
 
@@ -52,13 +52,13 @@ impl PodWorkers {
             )
         };
         let current = current.unwrap_or_else(|| new.clone());
-        let applied = inner.allocations.applied(uid);
+        let applied = inner.allocations.applied_resources(uid);
         let running: Vec<(&Container, &ContainerStatus)> = pod
             .all_containers()
-            .filter_map(|c| Some((c, observed.latest(&c.name)?)))
+            .filter_map(|c| Some((c, observed.latest_container(&c.name)?)))
             .filter(|(_, s)| s.state == ContainerState::Running)
             .collect();
-        self.check_usage(pod, &applied, &running, (&current, &new))
+        self.check_memory_usage(pod, &applied, &running, (&current, &new))
             .await?;
         self.set_cgroup_limits(state, pod, max_limits(&current, &new))?;
         for (c, status) in running {
@@ -72,11 +72,11 @@ impl PodWorkers {
                 linux: Some(resources),
             };
             let updated = inner.runtime.update_container_resources(request).await;
-            updated.map_err(|e| chain(&e))?;
+            updated.map_err(|e| error_chain(&e))?;
             inner.allocations.set_applied(uid, c);
         }
         // Containers that have to be restarted still have their old resources.
-        let applied = inner.allocations.applied(uid);
+        let applied = inner.allocations.applied_resources(uid);
         if !ResizeDiff::new(pod, &observed, &applied, None).restart {
             self.set_cgroup_limits(state, pod, new)?;
             inner.allocations.set_pod_applied(pod);
@@ -99,13 +99,13 @@ impl PodWorkers {
         inner
             .cgroups
             .apply(&group, &limits)
-            .map_err(|e| chain(&e))?;
+            .map_err(|e| error_chain(&e))?;
         state.lock().cgroup_limits = Some(limits);
         Ok(())
     }
 
     /// Rejects memory limits below the current usage, for which the kernel would kill processes.
-    async fn check_usage(
+    async fn check_memory_usage(
         &self,
         pod: &Pod,
         applied: &PodResources,
@@ -172,7 +172,8 @@ impl PodWorkers {
             filter: Some(filter),
         };
         let response = self.0.runtime.list_container_stats(request).await;
-        let stats = response.map_err(|e| format!("cannot read the memory usage: {}", chain(&e)))?;
+        let stats =
+            response.map_err(|e| format!("cannot read the memory usage: {}", error_chain(&e)))?;
         let memory = stats.stats.into_iter().find_map(|s| s.memory);
         let used = memory.and_then(|m| m.usage_bytes.or(m.working_set_bytes));
         // A container that has exited in the meantime uses no memory.

@@ -28,7 +28,7 @@ impl PodWorkers {
         }
         let started = Instant::now();
         let result = self.try_create_sandbox(state, pod, attempt).await;
-        self.finish_pod_step(state, &result, SANDBOX_RETRY);
+        self.record_pod_operation_result(state, &result, SANDBOX_RETRY);
         match result {
             Ok(()) => {
                 inner.metrics.started_pods.inc();
@@ -46,7 +46,7 @@ impl PodWorkers {
                 let message = format!("Failed to create pod sandbox: {error}");
                 inner
                     .recorder
-                    .warning(events::pod(pod), "FailedCreatePodSandBox", message);
+                    .warning(events::pod_ref(pod), "FailedCreatePodSandBox", message);
             }
         }
     }
@@ -63,7 +63,7 @@ impl PodWorkers {
         for message in dns::limit_warnings(pod, &resolver) {
             inner
                 .recorder
-                .warning(events::pod(pod), "DNSConfigForming", message);
+                .warning(events::pod_ref(pod), "DNSConfigForming", message);
         }
         let mut config = sandbox_config::config(pod, attempt, &inner.config, &resolv_conf);
         let (name, length) = (&config.hostname, config.hostname.len());
@@ -93,7 +93,7 @@ impl PodWorkers {
         if result.is_ok() {
             state.lock().runtime.released_sandboxes.insert(id);
         }
-        self.finish_pod_step(state, &result, TERMINATION_RETRY);
+        self.record_pod_operation_result(state, &result, TERMINATION_RETRY);
     }
 
     /// Releases the network of a sandbox that is not ready: it can still hold its address.

@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_base::{CancellationToken, chain};
+use kontiki_base::{CancellationToken, error_chain};
 use kontiki_host::cgroups::CgroupLimits;
 use parking_lot::Mutex;
 
@@ -32,16 +32,16 @@ impl PodWorkers {
             return;
         }
         let result = self.try_set_up(state, pod).await;
-        self.finish_pod_step(state, &result, SET_UP_RETRY);
+        self.record_pod_operation_result(state, &result, SET_UP_RETRY);
         match result {
             Ok(volume_paths) => {
-                state.lock().resources = PodSetupState::Ready {
+                state.lock().setup = PodSetupState::Ready {
                     volume_paths,
                     refreshed_at: self.0.clock.now(),
                 };
             }
             Err(message) => {
-                let pod_ref = events::pod(pod);
+                let pod_ref = events::pod_ref(pod);
                 self.0.recorder.warning(pod_ref, "FailedMount", message);
             }
         }
@@ -73,7 +73,7 @@ impl PodWorkers {
             .config_cache
             .get(&metadata.namespace, &references, CONFIG_AGE_MAX)
             .await
-            .map_err(|e| chain(&e))?;
+            .map_err(|e| error_chain(&e))?;
         let (downward, terminating) = {
             let locked_state = state.lock();
             let downward = self.downward_context(locked_state.runtime.observed.ips());
@@ -85,13 +85,16 @@ impl PodWorkers {
             terminating: &terminating,
         };
         let set_up = inner.volumes.set_up(&trimmed_pod, inputs).await;
-        set_up.map_err(|e| chain(&e))
+        set_up.map_err(|e| error_chain(&e))
     }
 
     fn create_cgroup(&self, state: &Mutex<PodState>, pod: &Arc<Pod>) -> Result<(), String> {
         let inner = &self.0;
         let apply = |path: &str, limits: &CgroupLimits| {
-            inner.cgroups.apply(path, limits).map_err(|e| chain(&e))
+            inner
+                .cgroups
+                .apply(path, limits)
+                .map_err(|e| error_chain(&e))
         };
         let group = resources::pod_cgroup(&inner.config.cgroup_root, pod);
         if Qos::of(pod) == Qos::BestEffort {
@@ -103,10 +106,19 @@ impl PodWorkers {
             apply(qos_group, &limits)?;
         }
         let mut limits = resources::pod_limits(pod);
-        let is_running = state.lock().runtime.observed.running().next().is_some();
+        let is_running = state
+            .lock()
+            .runtime
+            .observed
+            .running_containers()
+            .next()
+            .is_some();
         if is_running {
             // Running containers can still have other resources, until they are resized.
-            let applied = inner.allocations.applied(&pod.metadata.uid).applied_to(pod);
+            let applied = inner
+                .allocations
+                .applied_resources(&pod.metadata.uid)
+                .applied_to(pod);
             limits = resources::max_limits(&limits, &resources::pod_limits(&applied));
         }
         let all_limits = CgroupLimits {
@@ -140,7 +152,7 @@ impl PodWorkers {
         let qos_group = group.rsplit_once('/').map_or("", |(parent, _)| parent);
         if let Err(e) = inner.cgroups.apply(qos_group, &limits) {
             tracing::warn!(
-                error = chain(&e),
+                error = error_chain(&e),
                 "cannot set the CPU weight of Burstable pods"
             );
         }
@@ -150,7 +162,7 @@ impl PodWorkers {
     pub(super) async fn refresh_volumes(&self, state: &Mutex<PodState>, pod: &Pod) {
         let terminating = {
             let mut locked_state = state.lock();
-            if let PodSetupState::Ready { refreshed_at, .. } = &mut locked_state.resources {
+            if let PodSetupState::Ready { refreshed_at, .. } = &mut locked_state.setup {
                 *refreshed_at = self.0.clock.now();
             }
             locked_state.terminating.clone()
@@ -163,7 +175,7 @@ impl PodWorkers {
             tracing::warn!(pod = pod.key(), error, "cannot update a pod's volumes");
             self.0
                 .recorder
-                .warning(events::pod(pod), "FailedMount", error);
+                .warning(events::pod_ref(pod), "FailedMount", error);
         }
     }
 
@@ -184,7 +196,7 @@ impl PodWorkers {
                 config_cache::CACHE_AGE_MAX,
             )
             .await
-            .map_err(|e| chain(&e))?;
+            .map_err(|e| error_chain(&e))?;
         let downward = self.downward_context(state.lock().runtime.observed.ips());
         let inputs = VolumeInputs {
             objects: &objects,
@@ -192,7 +204,7 @@ impl PodWorkers {
             terminating,
         };
         let refreshed = inner.volumes.refresh(pod, inputs).await;
-        refreshed.map_err(|e| chain(&e))
+        refreshed.map_err(|e| error_chain(&e))
     }
 }
 

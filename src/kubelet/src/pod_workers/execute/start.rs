@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use parking_lot::Mutex;
 
 use super::hooks::run_hook;
@@ -84,7 +84,7 @@ fn config_error(message: impl Into<String>) -> StartError {
 }
 
 impl PodWorkers {
-    pub(super) async fn start(
+    pub(super) async fn start_container(
         &self,
         state: &Mutex<PodState>,
         pod: &Pod,
@@ -115,10 +115,10 @@ impl PodWorkers {
                 inner.metrics.started_containers.inc();
                 let mut locked_state = state.lock();
                 locked_state
-                    .containers
+                    .container_failures
                     .entry(name.to_owned())
                     .or_default()
-                    .start = None;
+                    .start_failure = None;
             }
             Err(e) => {
                 inner.metrics.started_containers_errors.inc();
@@ -140,11 +140,14 @@ impl PodWorkers {
         let message = format!("Error: {details}");
         inner
             .recorder
-            .warning(events::container(pod, name), "Failed", message);
+            .warning(events::container_ref(pod, name), "Failed", message);
         let mut locked_state = state.lock();
-        let failures = locked_state.containers.entry(name.to_owned()).or_default();
-        let previous = failures.start.as_ref().map(|f| &f.failure);
-        failures.start = Some(StartFailure {
+        let failures = locked_state
+            .container_failures
+            .entry(name.to_owned())
+            .or_default();
+        let previous = failures.start_failure.as_ref().map(|f| &f.failure);
+        failures.start_failure = Some(StartFailure {
             failure: OperationFailure::next(previous, inner.clock.now(), retry),
             reason: StatusReason {
                 reason: e.reason.into(),
@@ -168,7 +171,7 @@ impl PodWorkers {
             let locked_state = state.lock();
             let observed = &locked_state.runtime.observed;
             let predecessor = observed
-                .latest(&container.name)
+                .latest_container(&container.name)
                 .filter(|p| p.state == ContainerState::Exited && p.has_crashed());
             (
                 observed.sandboxes.first().map_or(0, |s| s.attempt),
@@ -179,7 +182,7 @@ impl PodWorkers {
         self.admit_to_network(state, pod).await?;
         self.mount_images(pod, &images.volume_images).await?;
         let mut inputs = self
-            .inputs(state, pod, container, attempt, images.own)
+            .container_inputs(state, pod, container, attempt, images.container_image)
             .await?;
         let assigned = self
             .run_container_options(state, pod, container)
@@ -212,19 +215,22 @@ impl PodWorkers {
         let created = inner.runtime.create_container(request).await;
         let created = created.map_err(|e| StartError::new("CreateContainerError", e.cause()))?;
         let id = created.container_id;
-        let object_ref = || events::container(pod, &container.name);
+        let object_ref = || events::container_ref(pod, &container.name);
         let message = format!("Created container: {}", container.name);
         inner.recorder.normal(object_ref(), "Created", message);
         // The crash is recorded before the start and the postStart hook, because a failure in either counts as a crash too.
         if let Some(finished_at) = crashed_at {
             let mut locked_state = state.lock();
             let failures = locked_state
-                .containers
+                .container_failures
                 .entry(container.name.clone())
                 .or_default();
-            let next =
-                CrashBackoff::next(failures.crashes.as_ref(), finished_at, inner.clock.now());
-            failures.crashes = Some(next);
+            let next = CrashBackoff::next(
+                failures.crash_backoff.as_ref(),
+                finished_at,
+                inner.clock.now(),
+            );
+            failures.crash_backoff = Some(next);
         }
         let request = cri::StartContainerRequest {
             container_id: id.clone(),
@@ -257,7 +263,7 @@ impl PodWorkers {
         inner
             .recorder
             .warning(object_ref(), reason, message.clone());
-        self.stop(
+        self.stop_container(
             state,
             pod,
             &container.name,
@@ -282,7 +288,7 @@ impl PodWorkers {
         admitted.map_err(|reason| StartError::new("CreateContainerError", reason))
     }
 
-    async fn inputs(
+    async fn container_inputs(
         &self,
         state: &Mutex<PodState>,
         pod: &Pod,
@@ -296,7 +302,7 @@ impl PodWorkers {
             .config_cache
             .get(&pod.metadata.namespace, &references, CONFIG_AGE_MAX)
             .await
-            .map_err(|e| config_error(chain(&e)))?;
+            .map_err(|e| config_error(error_chain(&e)))?;
         let target = container
             .target_container_name
             .as_deref()
@@ -304,7 +310,7 @@ impl PodWorkers {
         let (downward, volume_paths, target_id) = {
             let locked_state = state.lock();
             let observed = &locked_state.runtime.observed;
-            let target_id = match target.map(|name| (name, observed.latest(name))) {
+            let target_id = match target.map(|name| (name, observed.latest_container(name))) {
                 None => None,
                 Some((_, Some(status))) => Some(status.id.clone()),
                 Some((name, None)) => {
@@ -312,7 +318,7 @@ impl PodWorkers {
                     return Err(config_error(message));
                 }
             };
-            let volume_paths = match &locked_state.resources {
+            let volume_paths = match &locked_state.setup {
                 PodSetupState::Ready { volume_paths, .. } => volume_paths.clone(),
                 _ => return Err(config_error("the pod's volumes are not set up")),
             };
@@ -336,16 +342,16 @@ impl PodWorkers {
             .volumes
             .mounts(pod, container, &volume_paths, &env)
             .await
-            .map_err(|e| config_error(chain(&e)))?;
+            .map_err(|e| config_error(error_chain(&e)))?;
         let devices = volumes::devices(pod, container, &volume_paths);
-        let devices = devices.map_err(|e| config_error(chain(&e)))?;
+        let devices = devices.map_err(|e| config_error(error_chain(&e)))?;
         if !mounts.iter().any(|m| m.container_path == "/etc/hosts") {
             let path = self.write_hosts_file(pod, &downward.pod_ips)?;
             mounts.push(file_mount("/etc/hosts", &path));
         }
-        let message = self.create_message_file(pod, container, attempt)?;
+        let message = self.create_termination_message_file(pod, container, attempt)?;
         mounts.push(file_mount(
-            container_config::message_path(container),
+            container_config::termination_message_path(container),
             &message,
         ));
         if inner.machine.has_selinux {
@@ -364,7 +370,7 @@ impl PodWorkers {
     }
 
     /// Creates the file for the container's termination message. It is world-writable, because the container can run as any user.
-    fn create_message_file(
+    fn create_termination_message_file(
         &self,
         pod: &Pod,
         container: &Container,

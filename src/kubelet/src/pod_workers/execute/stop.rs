@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -22,14 +22,21 @@ const SIGTERM_GRACE_SECONDS_MIN: i64 = 2;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 async fn wait_for_exit(state: &Mutex<PodState>, id: &str) {
-    let is_running = || state.lock().runtime.observed.running().any(|c| c.id == id);
+    let is_running = || {
+        state
+            .lock()
+            .runtime
+            .observed
+            .running_containers()
+            .any(|c| c.id == id)
+    };
     while is_running() {
         tokio::time::sleep(EXIT_POLL_INTERVAL).await;
     }
 }
 
 impl PodWorkers {
-    pub(super) async fn stop(
+    pub(super) async fn stop_container(
         &self,
         state: &Mutex<PodState>,
         pod: &Pod,
@@ -39,7 +46,7 @@ impl PodWorkers {
         message: &str,
     ) {
         let inner = &self.0;
-        let object_ref = || events::container(pod, name);
+        let object_ref = || events::container_ref(pod, name);
         inner.recorder.normal(object_ref(), "Killing", message);
         let started = Instant::now();
         let grace = Duration::from_secs(u64::try_from(grace_seconds).unwrap_or(0));
@@ -77,7 +84,7 @@ impl PodWorkers {
             tracing::warn!(
                 pod = pod.key(),
                 container = name,
-                error = chain(&e),
+                error = error_chain(&e),
                 "cannot stop a container, will retry"
             );
             tokio::time::sleep(STOP_RETRY_DELAY).await;

@@ -21,16 +21,16 @@ impl StaticPodTest {
     fn start(api: FakeApi) -> StaticPodTest {
         let dir = tempfile::tempdir().expect("a directory");
         fs::create_dir(dir.path().join("pods")).expect("created");
-        write(&dir, "web.yaml", &manifest("example/i:1"));
+        write_manifest(&dir, "web.yaml", &manifest("example/i:1"));
         let pods = dir.path().join("pods");
-        let kubelet = TestKubelet::start_on(api, |c| c.static_pods_path = Some(pods));
+        let kubelet = TestKubelet::start_with_api(api, |c| c.static_pods_path = Some(pods));
         StaticPodTest { dir, kubelet }
     }
 
     /// Waits until the runtime's containers, oldest first, have the expected images.
     async fn wait_for_images(&self, expected: &[&str]) {
         let images = || -> Vec<String> {
-            let configs = self.kubelet.runtime.configs().into_iter();
+            let configs = self.kubelet.runtime.container_configs().into_iter();
             configs
                 .map(|c| c.image.unwrap_or_default().user_specified_image)
                 .collect()
@@ -45,7 +45,7 @@ impl StaticPodTest {
     }
 }
 
-fn write(dir: &tempfile::TempDir, name: &str, text: &str) {
+fn write_manifest(dir: &tempfile::TempDir, name: &str, text: &str) {
     let new = dir.path().join("new");
     fs::write(&new, text).expect("written");
     fs::rename(new, dir.path().join("pods").join(name)).expect("moved");
@@ -60,13 +60,13 @@ fn manifest(image: &str) -> String {
 }
 
 #[tokio::test]
-async fn static_pods_run_without_the_pods_of_the_api() {
+async fn static_pods_run_while_the_api_cannot_list_pods() {
     let api = FakeApi::default();
     api.stop_serving(known::pods());
     api.stop_serving(known::services());
     let test = StaticPodTest::start(api);
     test.wait_for_images(&["example/i:1"]).await;
-    write(&test.dir, "web.yaml", &manifest("example/i:2"));
+    write_manifest(&test.dir, "web.yaml", &manifest("example/i:2"));
     test.wait_for_images(&["example/i:2"]).await;
     fs::remove_file(test.dir.path().join("pods/web.yaml")).expect("removed");
     test.wait_for_images(&[]).await;
@@ -116,7 +116,7 @@ async fn a_mirror_pod_follows_its_static_pod() {
     .await;
     test.wait_for_images(&["example/i:1"]).await;
 
-    write(&test.dir, "web.yaml", &manifest("example/i:2"));
+    write_manifest(&test.dir, "web.yaml", &manifest("example/i:2"));
     api.wait_for(known::pods(), "showed the changed pod", |pods| {
         matches!(pods, [web] if is_running(web) && web["spec"]["containers"][0]["image"] == "example/i:2")
     })

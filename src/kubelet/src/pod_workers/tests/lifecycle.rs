@@ -4,20 +4,22 @@
 //! `put_pod` takes the pod's name, fields of its spec, and fields of its only container.
 
 use super::*;
-use crate::testing::plugin::until;
+use crate::testing::plugin::wait_until;
 
 #[tokio::test]
 async fn a_volume_is_set_up_only_when_a_container_uses_it() {
     let kubelet = TestKubelet::start();
     let volumes = json!([{"name": "unused", "secret": {"secretName": "missing"}}, {"name": "later", "emptyDir": {}}]);
     kubelet.put_pod("p", json!({"volumes": volumes}), &json!({}));
-    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    kubelet
+        .wait_for_status("p", "ran", |s| s["phase"] == "Running")
+        .await;
     let debug = json!({"name": "debug", "image": "example/i:1", "volumeMounts": [{"name": "later", "mountPath": "/v"}]});
     kubelet.update_pod("p", |pod| {
         pod["spec"]["ephemeralContainers"] = json!([debug]);
     });
     kubelet
-        .wait("p", "ran the ephemeral container", |s| {
+        .wait_for_status("p", "ran the ephemeral container", |s| {
             s["ephemeralContainerStatuses"][0]["state"]["running"].is_object()
         })
         .await;
@@ -31,7 +33,7 @@ async fn a_container_is_not_ready_during_its_post_start_hook() {
     kubelet.put_pod("fast", json!({}), &hook(0));
     for (name, is_ready) in [("fast", true), ("slow", false)] {
         kubelet
-            .wait(name, "ran", |s| {
+            .wait_for_status(name, "ran", |s| {
                 s["phase"] == "Running" && s["containerStatuses"][0]["ready"] == is_ready
             })
             .await;
@@ -51,7 +53,7 @@ async fn the_burstable_class_has_the_cpu_weight_of_its_pods() {
             json!({}),
             &json!({"resources": {"requests": {"cpu": "125m"}}}),
         );
-        until("the weight has risen", || has_shares(shares)).await;
+        wait_until("the weight has risen", || has_shares(shares)).await;
     }
     let options = kontiki_reconcile::client::DeleteOptions::default();
     let deletion = kubelet
@@ -60,7 +62,7 @@ async fn the_burstable_class_has_the_cpu_weight_of_its_pods() {
         .client
         .delete(known::pods(), "default", "a", &options);
     deletion.await.expect("deleted");
-    until("the weight has fallen", || has_shares(128)).await;
+    wait_until("the weight has fallen", || has_shares(128)).await;
 }
 
 #[tokio::test]
@@ -69,7 +71,9 @@ async fn an_event_names_a_volume_that_cannot_be_updated() {
     let volumes = json!([{"name": "v", "downwardAPI": {}}]);
     let mounts = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
     let uid = kubelet.put_pod("p", json!({"volumes": volumes}), &mounts);
-    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    kubelet
+        .wait_for_status("p", "ran", |s| s["phase"] == "Running")
+        .await;
     let inner = &kubelet.workers.0;
     let dir = inner
         .volumes
@@ -93,11 +97,13 @@ async fn an_event_names_a_volume_that_cannot_be_updated() {
 }
 
 #[tokio::test]
-async fn a_vanished_container_runs_again_only_if_its_policy_says_so() {
+async fn a_container_lost_by_the_runtime_runs_again_only_if_its_restart_policy_allows() {
     let kubelet = TestKubelet::start();
     for (name, policy) in [("once", "Never"), ("again", "OnFailure")] {
         kubelet.put_pod(name, json!({"restartPolicy": policy}), &json!({}));
-        kubelet.wait(name, "ran", |s| s["phase"] == "Running").await;
+        kubelet
+            .wait_for_status(name, "ran", |s| s["phase"] == "Running")
+            .await;
     }
     for container in kubelet.runtime.live_containers() {
         let request = crate::cri::v1::RemoveContainerRequest {
@@ -112,9 +118,9 @@ async fn a_vanished_container_runs_again_only_if_its_policy_says_so() {
             && container["restartCount"] == 0
             && container["state"]["terminated"]["reason"] == "ContainerStatusUnknown"
     };
-    kubelet.wait("once", "failed", has_failed).await;
+    kubelet.wait_for_status("once", "failed", has_failed).await;
     kubelet
-        .wait("again", "restarted", |s| {
+        .wait_for_status("again", "restarted", |s| {
             s["containerStatuses"][0]["restartCount"] == 1
         })
         .await;
@@ -127,9 +133,11 @@ async fn a_hanging_post_start_hook_does_not_delay_the_deletion() {
     let port = silent.local_addr().expect("bound").port();
     let hook = json!({"postStart": {"httpGet": {"host": "127.0.0.1", "port": port}}});
     kubelet.put_pod("p", json!({}), &json!({"lifecycle": hook}));
-    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    kubelet
+        .wait_for_status("p", "ran", |s| s["phase"] == "Running")
+        .await;
     kubelet.api.remove(known::pods(), "default", "p");
-    until("the sandbox is removed", || {
+    wait_until("the sandbox is removed", || {
         kubelet.runtime.sandboxes().is_empty()
     })
     .await;
@@ -163,10 +171,10 @@ async fn events_name_the_ignored_fields_of_an_iscsi_volume() {
 async fn a_container_does_not_start_before_the_services_are_listed() {
     let api = kontiki_reconcile::fake::FakeApi::default();
     api.stop_serving(known::services());
-    let kubelet = TestKubelet::start_on(api, |_| {});
+    let kubelet = TestKubelet::start_with_api(api, |_| {});
     kubelet.put_pod("p", json!({}), &json!({}));
     kubelet
-        .wait("p", "waited for the Services", |s| {
+        .wait_for_status("p", "waited for the Services", |s| {
             let message = s["containerStatuses"][0]["state"]["waiting"]["message"].as_str();
             message.is_some_and(|m| m.contains("services have not yet been read"))
         })
@@ -185,5 +193,5 @@ async fn the_status_write_for_a_pod_that_is_not_found_backs_off() {
         let state = kubelet.workers.0.states.get(&uid);
         state.is_some_and(|s| s.lock().status.backoff.is_some())
     };
-    until("the status write backs off", backs_off).await;
+    wait_until("the status write backs off", backs_off).await;
 }

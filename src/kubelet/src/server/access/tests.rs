@@ -21,7 +21,7 @@ struct FakeReviews {
 fn unavailable() -> CallError {
     CallError::Unavailable {
         reason: "it is down".into(),
-        maybe_done: false,
+        maybe_executed: false,
     }
 }
 
@@ -41,13 +41,15 @@ impl Api for FakeReviews {
                 _ => json!({"user": {}, "error": "invalid bearer token"}),
             }
         } else {
-            let a = &spec["resourceAttributes"];
+            let attributes = &spec["resourceAttributes"];
             assert_eq!(
-                (&a["resource"], &a["name"]),
+                (&attributes["resource"], &attributes["name"]),
                 (&json!("nodes"), &json!("node1"))
             );
-            let may = ["metrics", "pods"].iter().any(|s| a["subresource"] == *s);
-            json!({"allowed": may && a["verb"] == "get" && spec["groups"] == json!(["robots"])})
+            let is_readable = ["metrics", "pods"]
+                .iter()
+                .any(|s| attributes["subresource"] == *s);
+            json!({"allowed": is_readable && attributes["verb"] == "get" && spec["groups"] == json!(["robots"])})
         };
         Ok(review.to_string().into())
     }
@@ -77,7 +79,7 @@ impl Fixture {
     }
 
     /// Checks a GET request. Returns the status code of the refusal, or 200.
-    async fn get(&self, peer: &Peer, token: &str, path: &str) -> u16 {
+    async fn status_of_get(&self, peer: &Peer, token: &str, path: &str) -> u16 {
         let mut headers = HeaderMap::new();
         let value = HeaderValue::from_str(&format!("Bearer {token}")).expect("a header");
         headers.insert(AUTHORIZATION, value);
@@ -89,7 +91,7 @@ impl Fixture {
     }
 
     /// The number of reviews since the last call.
-    fn reviews(&self) -> usize {
+    fn take_review_count(&self) -> usize {
         std::mem::take(&mut *self.api.review_kinds.lock()).len()
     }
 }
@@ -110,7 +112,7 @@ async fn tokens_have_the_rights_of_their_user() {
         ("", "/healthz", 401),
     ] {
         assert_eq!(
-            fixture.get(&no_certificate, token, path).await,
+            fixture.status_of_get(&no_certificate, token, path).await,
             want,
             "{token} {path}"
         );
@@ -127,44 +129,85 @@ async fn certificates_have_the_rights_of_their_user() {
     ] {
         let peer = Peer::fake(user, group);
         assert_eq!(
-            fixture.get(&peer, "robot", path).await,
+            fixture.status_of_get(&peer, "robot", path).await,
             want,
             "{user} {path}"
         );
     }
     assert_eq!(
-        fixture.reviews(),
+        fixture.take_review_count(),
         1,
         "the first two users are privileged and need no review"
     );
 }
 
 #[tokio::test]
-async fn results_are_used_for_upstreams_times() {
+async fn review_results_are_cached_with_the_upstream_ttls() {
     let fixture = Fixture::new();
     let no_certificate = Peer::default();
-    assert_eq!(fixture.get(&no_certificate, "robot", "/metrics").await, 200);
-    assert_eq!(fixture.reviews(), 2);
+    assert_eq!(
+        fixture
+            .status_of_get(&no_certificate, "robot", "/metrics")
+            .await,
+        200
+    );
+    assert_eq!(fixture.take_review_count(), 2);
     *fixture.api.is_down.lock() = true;
     fixture.clock.advance(Duration::from_secs(119));
-    assert_eq!(fixture.get(&no_certificate, "robot", "/metrics").await, 200);
     assert_eq!(
-        fixture.get(&no_certificate, "robot", "/stats").await,
+        fixture
+            .status_of_get(&no_certificate, "robot", "/metrics")
+            .await,
+        200
+    );
+    assert_eq!(
+        fixture
+            .status_of_get(&no_certificate, "robot", "/stats")
+            .await,
         500,
         "no decision"
     );
     fixture.clock.advance(Duration::from_secs(1));
-    assert_eq!(fixture.get(&no_certificate, "robot", "/metrics").await, 401);
+    assert_eq!(
+        fixture
+            .status_of_get(&no_certificate, "robot", "/metrics")
+            .await,
+        401
+    );
     *fixture.api.is_down.lock() = false;
-    assert_eq!(fixture.get(&no_certificate, "robot", "/metrics").await, 200);
-    assert_eq!(fixture.reviews(), 1, "the permission is still cached");
-    assert_eq!(fixture.get(&no_certificate, "robot", "/stats").await, 403);
+    assert_eq!(
+        fixture
+            .status_of_get(&no_certificate, "robot", "/metrics")
+            .await,
+        200
+    );
+    assert_eq!(
+        fixture.take_review_count(),
+        1,
+        "the permission is still cached"
+    );
+    assert_eq!(
+        fixture
+            .status_of_get(&no_certificate, "robot", "/stats")
+            .await,
+        403
+    );
     fixture.clock.advance(Duration::from_secs(29));
-    assert_eq!(fixture.get(&no_certificate, "robot", "/stats").await, 403);
-    assert_eq!(fixture.reviews(), 1);
+    assert_eq!(
+        fixture
+            .status_of_get(&no_certificate, "robot", "/stats")
+            .await,
+        403
+    );
+    assert_eq!(fixture.take_review_count(), 1);
     fixture.clock.advance(Duration::from_secs(1));
-    assert_eq!(fixture.get(&no_certificate, "robot", "/stats").await, 403);
-    assert_eq!(fixture.reviews(), 1);
+    assert_eq!(
+        fixture
+            .status_of_get(&no_certificate, "robot", "/stats")
+            .await,
+        403
+    );
+    assert_eq!(fixture.take_review_count(), 1);
 }
 
 #[tokio::test]
@@ -175,11 +218,11 @@ async fn a_certificate_expires_while_its_connection_is_open() {
     let ca = Ca::create("test").expect("a CA");
     let admin = ca.issue(&Profile::client("admin", "system:masters"));
     let pem = admin.expect("a certificate").cert_pem;
-    let peer = Peer::of(Some(&tls::certificates(&pem).expect("PEM")));
+    let peer = Peer::from_certificates(Some(&tls::certificates(&pem).expect("PEM")));
     let mut fixture = Fixture::new();
-    fixture.clock = FakeClock::at(Validity::of(&pem).expect("a validity").not_after);
+    fixture.clock = FakeClock::at(Validity::from_pem(&pem).expect("a validity").not_after);
     fixture.access.clock = Arc::new(fixture.clock.clone());
-    assert_eq!(fixture.get(&peer, "", "/exec/n/p/c").await, 200);
+    assert_eq!(fixture.status_of_get(&peer, "", "/exec/n/p/c").await, 200);
     fixture.clock.advance(Duration::from_secs(1));
-    assert_eq!(fixture.get(&peer, "", "/exec/n/p/c").await, 401);
+    assert_eq!(fixture.status_of_get(&peer, "", "/exec/n/p/c").await, 401);
 }

@@ -55,7 +55,10 @@ impl Default for DriverOptions {
 
 impl CsiPlugin {
     /// Reads the options of a volume's driver, and checks that the driver supports the volume's lifecycle mode.
-    pub(super) async fn options(&self, volume: &CsiVolume) -> Result<DriverOptions, VolumeError> {
+    pub(super) async fn driver_options(
+        &self,
+        volume: &CsiVolume,
+    ) -> Result<DriverOptions, VolumeError> {
         let driver = &volume.source.driver;
         let drivers = catalogue::by_name("storage.k8s.io", "v1", "csidrivers")
             .expect("the resource is in the catalogue");

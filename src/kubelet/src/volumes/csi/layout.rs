@@ -17,13 +17,13 @@ use serde::{Deserialize, Serialize};
 
 use super::volume::{CsiVolume, sha256};
 use crate::root_dir::RootDir;
-use crate::volumes::{VolumeError, entries, file_error};
+use crate::volumes::{VolumeError, dir_entry_names, file_error};
 
 const DATA_FILE: &str = "vol_data.json";
-const UNFINISHED_DATA_FILE: &str = "..vol_data.json";
+const TEMPORARY_DATA_FILE: &str = "..vol_data.json";
 /// The directory of the plugin's volumes in the directory of a pod.
 const POD_PLUGIN_DIR: &str = "kubernetes.io~csi";
-const DEVICES: &str = "volumeDevices";
+const DEVICES_DIR: &str = "volumeDevices";
 
 /// Describes a volume on disk: one that is staged for the node, or published to a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,21 +62,21 @@ impl VolumeData {
         let text = serde_json::to_vec(self).expect("strings are valid JSON");
         let write = || -> io::Result<()> {
             fs::create_dir_all(dir)?;
-            let unfinished = dir.join(UNFINISHED_DATA_FILE);
-            let file = fs::File::create(&unfinished)?;
+            let temporary = dir.join(TEMPORARY_DATA_FILE);
+            let file = fs::File::create(&temporary)?;
             io::Write::write_all(&mut &file, &text)?;
             file.sync_all()?;
-            fs::rename(&unfinished, &path)
+            fs::rename(&temporary, &path)
         };
         write().map_err(file_error("write", &path))
     }
 
     pub(super) fn remove(dir: &Path) -> Result<(), VolumeError> {
-        for path in [UNFINISHED_DATA_FILE, DATA_FILE].map(|name| dir.join(name)) {
-            let removed = absent_is_fine(fs::remove_file(&path));
+        for path in [TEMPORARY_DATA_FILE, DATA_FILE].map(|name| dir.join(name)) {
+            let removed = ignore_not_found(fs::remove_file(&path));
             removed.map_err(file_error("remove", &path))?;
         }
-        absent_is_fine(fs::remove_dir(dir)).map_err(file_error("remove", dir))
+        ignore_not_found(fs::remove_dir(dir)).map_err(file_error("remove", dir))
     }
 
     pub(super) fn is_published(&self) -> bool {
@@ -96,7 +96,7 @@ impl VolumeData {
     }
 }
 
-fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
+fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|e| match e.kind() {
         ErrorKind::NotFound => Ok(()),
         _ => Err(e),
@@ -130,7 +130,7 @@ impl Layout {
         self.0.join("plugins/kubernetes.io/csi")
     }
 
-    pub(super) fn staged(&self, volume: &CsiVolume) -> StagedPaths {
+    pub(super) fn staged_paths(&self, volume: &CsiVolume) -> StagedPaths {
         if volume.is_block {
             return self.staged_device(&volume.name);
         }
@@ -139,17 +139,22 @@ impl Layout {
     }
 
     fn staged_device(&self, name: &str) -> StagedPaths {
-        let devices = self.plugin_dir().join(DEVICES);
+        let devices = self.plugin_dir().join(DEVICES_DIR);
         StagedPaths {
             data_dir: devices.join(name).join("data"),
             staging: devices.join("staging").join(name),
         }
     }
 
-    pub(super) fn published(&self, pod_uid: &str, name: &str, is_block: bool) -> PublishedPaths {
+    pub(super) fn published_paths(
+        &self,
+        pod_uid: &str,
+        name: &str,
+        is_block: bool,
+    ) -> PublishedPaths {
         let data_dir = self.pod_plugin_dir(pod_uid, is_block).join(name);
         let target = if is_block {
-            let devices = self.plugin_dir().join(DEVICES);
+            let devices = self.plugin_dir().join(DEVICES_DIR);
             devices.join("publish").join(name).join(pod_uid)
         } else {
             data_dir.join("mount")
@@ -158,26 +163,29 @@ impl Layout {
     }
 
     fn pod_plugin_dir(&self, pod_uid: &str, is_block: bool) -> PathBuf {
-        let volumes = if is_block { DEVICES } else { "volumes" };
+        let volumes = if is_block { DEVICES_DIR } else { "volumes" };
         let pod_dir = self.0.join("pods").join(pod_uid);
         pod_dir.join(volumes).join(POD_PLUGIN_DIR)
     }
 
     /// The names of the volumes of a pod.
-    pub(super) fn names(&self, pod_uid: &str, is_block: bool) -> Vec<String> {
-        entries(&self.pod_plugin_dir(pod_uid, is_block))
+    pub(super) fn pod_volume_names(&self, pod_uid: &str, is_block: bool) -> Vec<String> {
+        dir_entry_names(&self.pod_plugin_dir(pod_uid, is_block))
     }
 
     /// All volumes that are staged for the node, or may be.
     pub(super) fn all_staged_volumes(&self) -> Vec<(StagedPaths, VolumeData)> {
         let plugin_dir = self.plugin_dir();
         let mut found = Vec::new();
-        for driver in entries(&plugin_dir).iter().filter(|d| *d != DEVICES) {
+        for driver in dir_entry_names(&plugin_dir)
+            .iter()
+            .filter(|d| *d != DEVICES_DIR)
+        {
             let driver_dir = plugin_dir.join(driver);
-            let volumes = entries(&driver_dir).into_iter();
+            let volumes = dir_entry_names(&driver_dir).into_iter();
             found.extend(volumes.map(|v| staged_mount(driver_dir.join(v))));
         }
-        let devices = entries(&plugin_dir.join(DEVICES)).into_iter();
+        let devices = dir_entry_names(&plugin_dir.join(DEVICES_DIR)).into_iter();
         let names = devices.filter(|name| !["staging", "publish"].contains(&name.as_str()));
         found.extend(names.map(|name| self.staged_device(&name)));
         let with_data = found.into_iter().filter_map(|paths| {
@@ -188,7 +196,7 @@ impl Layout {
     }
 
     /// Whether a pod of the node uses a staged volume.
-    pub(super) fn is_used(&self, staged: &VolumeData) -> bool {
+    pub(super) fn is_used_by_any_pod(&self, staged: &VolumeData) -> bool {
         self.has_pod_volume(|data| data.is_same_volume(staged))
     }
 
@@ -198,10 +206,10 @@ impl Layout {
     }
 
     fn has_pod_volume(&self, matches: impl Fn(&VolumeData) -> bool) -> bool {
-        entries(&self.0.join("pods")).iter().any(|uid| {
+        dir_entry_names(&self.0.join("pods")).iter().any(|uid| {
             [false, true].into_iter().any(|is_block| {
-                self.names(uid, is_block).iter().any(|name| {
-                    let dir = self.published(uid, name, is_block).data_dir;
+                self.pod_volume_names(uid, is_block).iter().any(|name| {
+                    let dir = self.published_paths(uid, name, is_block).data_dir;
                     // Unreadable data counts as a use, because it may belong to this volume.
                     VolumeData::read(&dir).map_or(true, |d| d.is_some_and(|d| matches(&d)))
                 })

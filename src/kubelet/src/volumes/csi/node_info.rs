@@ -13,7 +13,7 @@ use super::CsiPlugin;
 use super::v1::NodeGetInfoResponse;
 
 /// The Node annotation with each driver's ID for the node.
-const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
+const NODE_ID_ANNOTATION: &str = "csi.volume.kubernetes.io/nodeid";
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -108,7 +108,7 @@ impl CsiPlugin {
         id: Option<&str>,
         labels: &BTreeMap<&String, &String>,
     ) -> Result<(), CallError> {
-        let ids = node.annotations.get(NODE_IDS);
+        let ids = node.annotations.get(NODE_ID_ANNOTATION);
         let before: BTreeMap<String, String> = ids
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default();
@@ -123,7 +123,7 @@ impl CsiPlugin {
         }
         let ids = (!ids.is_empty()).then(|| json!(ids).to_string());
         let patch = json!({"metadata": {
-            "resourceVersion": node.resource_version, "annotations": {NODE_IDS: ids}, "labels": labels,
+            "resourceVersion": node.resource_version, "annotations": {NODE_ID_ANNOTATION: ids}, "labels": labels,
         }});
         let (resource, node_key) = (known::nodes(), ("", &*self.node_name));
         let patched = self

@@ -60,14 +60,18 @@ impl CsiPlugin {
                 };
                 VolumeError::Invalid(format!("kubernetes.io/csi: {caller}: {e}"))
             })?;
-            let options = self.options(volume).await?;
+            let options = self.driver_options(volume).await?;
             let uid = &context.pod.metadata.uid;
-            let paths = self.layout.published(uid, &volume.name, volume.is_block);
+            let paths = self
+                .layout
+                .published_paths(uid, &volume.name, volume.is_block);
             let _locked = self.locks.lock(&self.lock_path(volume, &paths)).await;
             self.try_set_up(context, volume, &driver, &options, &paths)
                 .await?;
             if options.requires_republish {
-                self.republished.lock().insert(paths.target.clone());
+                self.targets_to_republish
+                    .lock()
+                    .insert(paths.target.clone());
             }
             Ok(paths.target)
         };
@@ -84,7 +88,7 @@ impl CsiPlugin {
         if volume.is_ephemeral {
             paths.target.clone()
         } else {
-            self.layout.staged(volume).staging
+            self.layout.staged_paths(volume).staging
         }
     }
 
@@ -96,8 +100,8 @@ impl CsiPlugin {
         options: &DriverOptions,
         paths: &PublishedPaths,
     ) -> Result<(), VolumeError> {
-        let group = context.pod.spec.security_context.as_ref();
-        let group = group.and_then(|s| s.fs_group);
+        let fs_group = context.pod.spec.security_context.as_ref();
+        let fs_group = fs_group.and_then(|s| s.fs_group);
         let capabilities = driver.capabilities().await?;
         let mut data = VolumeData {
             name: volume.name.clone(),
@@ -121,7 +125,7 @@ impl CsiPlugin {
         let publish_context = if volume.is_ephemeral {
             HashMap::new()
         } else {
-            let staged = self.stage(volume, driver, options, &capabilities, group);
+            let staged = self.stage(volume, driver, options, &capabilities, fs_group);
             staged.await?
         };
         let request =
@@ -158,7 +162,7 @@ impl CsiPlugin {
     ) -> Result<v1::NodePublishVolumeRequest, VolumeError> {
         let metadata = &pod.metadata;
         let reference = volume.source.node_publish_secret_ref.as_ref();
-        let mut secrets = self.secrets(reference, &metadata.namespace).await?;
+        let mut secrets = self.read_secret(reference, &metadata.namespace).await?;
         let mut volume_context = volume.source.volume_attributes.clone();
         if options.pod_info_on_mount {
             let account = pod.spec.service_account_name.as_deref().unwrap_or_default();
@@ -197,13 +201,13 @@ impl CsiPlugin {
             let text = serde_json::Value::from(tokens).to_string();
             target.insert("csi.storage.k8s.io/serviceAccount.tokens".into(), text);
         }
-        let group = pod.spec.security_context.as_ref();
-        let group = group.and_then(|s| s.fs_group);
+        let fs_group = pod.spec.security_context.as_ref();
+        let fs_group = fs_group.and_then(|s| s.fs_group);
         let is_staged = !volume.is_ephemeral && capabilities.has(Type::StageUnstageVolume);
-        let staging = is_staged.then(|| self.layout.staged(volume).staging);
+        let staging = is_staged.then(|| self.layout.staged_paths(volume).staging);
         let target = self
             .layout
-            .published(&metadata.uid, &volume.name, volume.is_block)
+            .published_paths(&metadata.uid, &volume.name, volume.is_block)
             .target;
         Ok(v1::NodePublishVolumeRequest {
             volume_id: volume.source.volume_handle.clone(),
@@ -213,7 +217,7 @@ impl CsiPlugin {
             target_path: self.layout.0.to_pod_path(&target),
             volume_capability: Some(volume.capability(
                 capabilities.has(Type::SingleNodeMultiWriter),
-                group.filter(|_| capabilities.has(Type::VolumeMountGroup)),
+                fs_group.filter(|_| capabilities.has(Type::VolumeMountGroup)),
             )),
             readonly: volume.read_only,
             secrets,
@@ -222,7 +226,7 @@ impl CsiPlugin {
     }
 
     /// The data of a Secret for a driver; empty without a reference.
-    pub(in crate::volumes) async fn secrets(
+    pub(in crate::volumes) async fn read_secret(
         &self,
         reference: Option<&SecretReference>,
         namespace: &str,
@@ -257,10 +261,10 @@ impl CsiPlugin {
         context: &VolumeContext<'_>,
         volume: &CsiVolume,
     ) -> Result<(), VolumeError> {
-        let paths = self
-            .layout
-            .published(&context.pod.metadata.uid, &volume.name, volume.is_block);
-        let is_republished = self.republished.lock().contains(&paths.target);
+        let paths =
+            self.layout
+                .published_paths(&context.pod.metadata.uid, &volume.name, volume.is_block);
+        let is_republished = self.targets_to_republish.lock().contains(&paths.target);
         if is_republished {
             self.set_up(context, volume).await?;
         }
@@ -282,9 +286,9 @@ impl CsiPlugin {
         let metadata = &pod.metadata;
         let paths = self
             .layout
-            .published(&metadata.uid, &volume.name, volume.is_block);
+            .published_paths(&metadata.uid, &volume.name, volume.is_block);
         let is_staged = capabilities.has(Type::StageUnstageVolume);
-        let staging = is_staged.then(|| self.layout.staged(volume).staging);
+        let staging = is_staged.then(|| self.layout.staged_paths(volume).staging);
         let reference = volume.source.node_expand_secret_ref.as_ref();
         let request = v1::NodeExpandVolumeRequest {
             volume_id: volume.source.volume_handle.clone(),
@@ -295,7 +299,7 @@ impl CsiPlugin {
             volume_capability: Some(
                 volume.capability(capabilities.has(Type::SingleNodeMultiWriter), None),
             ),
-            secrets: self.secrets(reference, &metadata.namespace).await?,
+            secrets: self.read_secret(reference, &metadata.namespace).await?,
         };
         let _locked = self.locks.lock(&self.lock_path(volume, &paths)).await;
         driver.node_expand_volume(request).await?;
@@ -339,7 +343,7 @@ impl CsiPlugin {
     /// Unpublishes the volumes of a pod. The pod object may no longer exist.
     pub(in crate::volumes) async fn tear_down(&self, pod_uid: &str) -> Result<(), VolumeError> {
         for is_block in [false, true] {
-            for name in self.layout.names(pod_uid, is_block) {
+            for name in self.layout.pod_volume_names(pod_uid, is_block) {
                 self.unpublish(pod_uid, &name, is_block).await?;
             }
         }
@@ -352,7 +356,7 @@ impl CsiPlugin {
         name: &str,
         is_block: bool,
     ) -> Result<(), VolumeError> {
-        let paths = self.layout.published(pod_uid, name, is_block);
+        let paths = self.layout.published_paths(pod_uid, name, is_block);
         let Some(data) = VolumeData::read(&paths.data_dir)? else {
             return Ok(());
         };
@@ -375,7 +379,7 @@ impl CsiPlugin {
             };
             let driver = self.drivers.get(&data.driver_name)?;
             driver.node_unpublish_volume(request).await?;
-            self.republished.lock().remove(&paths.target);
+            self.targets_to_republish.lock().remove(&paths.target);
         }
         // The driver should already have unmounted and removed the target.
         self.mounts.unmount(&paths.target)?;
@@ -386,7 +390,7 @@ impl CsiPlugin {
         }
         VolumeData::remove(&paths.data_dir)?;
         if !volume.is_ephemeral {
-            self.released.add(self.layout.staged(&volume));
+            self.unstage_queue.add(self.layout.staged_paths(&volume));
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_base::chain;
+use kontiki_base::error_chain;
 use kontiki_reconcile::{Action, CallError, Reconciler};
 use parking_lot::Mutex;
 
@@ -92,9 +92,9 @@ impl PluginHandler for CsiPlugin {
             socket: plugin.endpoint,
         };
         let node = driver.node_get_info(v1::NodeGetInfoRequest {}).await;
-        let node = node.map_err(|e| RegistrationError::Failed(chain(&e)))?;
+        let node = node.map_err(|e| RegistrationError::Failed(error_chain(&e)))?;
         let installed = self.install_driver(name, &node).await;
-        installed.map_err(|e| RegistrationError::Failed(chain(&e)))?;
+        installed.map_err(|e| RegistrationError::Failed(error_chain(&e)))?;
         let registered = RegisteredDriver {
             driver,
             registration_socket: plugin.registration_socket,
@@ -102,7 +102,7 @@ impl PluginHandler for CsiPlugin {
         self.drivers.0.lock().insert(name.clone(), registered);
         // Unused volumes may have waited for the driver in order to be unstaged.
         for (paths, _) in self.layout.all_staged_volumes() {
-            self.released.add(paths);
+            self.unstage_queue.add(paths);
         }
         Ok(())
     }

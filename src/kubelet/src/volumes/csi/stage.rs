@@ -13,7 +13,7 @@ use kontiki_api::catalogue::{self, known};
 use kontiki_api::meta::null_is_default;
 use kontiki_api::object::{list, text};
 use kontiki_api::{ObjectMeta, Resource};
-use kontiki_base::{Backoff, chain};
+use kontiki_base::{Backoff, error_chain};
 use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -69,9 +69,9 @@ impl CsiPlugin {
         driver: &CsiDriverClient,
         options: &DriverOptions,
         capabilities: &Capabilities,
-        group: Option<i64>,
+        fs_group: Option<i64>,
     ) -> Result<HashMap<String, String>, VolumeError> {
-        let paths = self.layout.staged(volume);
+        let paths = self.layout.staged_paths(volume);
         let data = VolumeData {
             name: volume.name.clone(),
             volume_handle: volume.source.volume_handle.clone(),
@@ -88,14 +88,14 @@ impl CsiPlugin {
             reported.map_err(|e| VolumeError::Api("the status of the node", e))?;
             let attached = self.wait_for_attachment(volume).await;
             publish_context =
-                attached.map_err(|e| e.in_step("MountVolume.WaitForAttach", &volume.name))?;
+                attached.map_err(|e| e.with_step("MountVolume.WaitForAttach", &volume.name))?;
         }
         if !capabilities.has(Type::StageUnstageVolume)
-            || self.staged.lock().contains(&paths.staging)
+            || self.staged_volumes.lock().contains(&paths.staging)
         {
             return Ok(publish_context);
         }
-        let secrets = self.secrets(volume.source.node_stage_secret_ref.as_ref(), "");
+        let secrets = self.read_secret(volume.source.node_stage_secret_ref.as_ref(), "");
         fs::create_dir_all(&paths.staging).map_err(file_error("create", &paths.staging))?;
         let request = v1::NodeStageVolumeRequest {
             volume_id: volume.source.volume_handle.clone(),
@@ -103,7 +103,7 @@ impl CsiPlugin {
             staging_target_path: self.layout.0.to_pod_path(&paths.staging),
             volume_capability: Some(volume.capability(
                 capabilities.has(Type::SingleNodeMultiWriter),
-                group.filter(|_| capabilities.has(Type::VolumeMountGroup)),
+                fs_group.filter(|_| capabilities.has(Type::VolumeMountGroup)),
             )),
             secrets: secrets.await?,
             volume_context: volume.source.volume_attributes.clone(),
@@ -122,9 +122,9 @@ impl CsiPlugin {
             } else {
                 "MountVolume.MountDevice"
             };
-            return Err(VolumeError::from(e).in_step(step, &volume.name));
+            return Err(VolumeError::from(e).with_step(step, &volume.name));
         }
-        self.staged.lock().insert(paths.staging);
+        self.staged_volumes.lock().insert(paths.staging);
         Ok(publish_context)
     }
 
@@ -205,11 +205,11 @@ impl CsiPlugin {
     async fn unstage(&self, paths: &StagedPaths) -> Result<(), VolumeError> {
         let _locked = self.locks.lock(&paths.staging).await;
         if let Some(data) = VolumeData::read(&paths.data_dir)? {
-            if self.layout.is_used(&data) {
+            if self.layout.is_used_by_any_pod(&data) {
                 return Ok(());
             }
             // A call that fails may still have unstaged the volume, so the next pod has to stage it again.
-            self.staged.lock().remove(&paths.staging);
+            self.staged_volumes.lock().remove(&paths.staging);
             if paths.staging.exists() {
                 let driver = self.drivers.get(&data.driver_name)?;
                 if driver.capabilities().await?.has(Type::StageUnstageVolume) {
@@ -253,10 +253,10 @@ pub(super) fn remove_target(path: &Path) -> Result<(), VolumeError> {
 }
 
 /// Unstages the volumes that were unpublished from a pod, unless another pod still uses them.
-pub(super) struct ReleasedVolumes(pub(super) Arc<CsiPlugin>);
+pub(super) struct UnstageReconciler(pub(super) Arc<CsiPlugin>);
 
 #[async_trait]
-impl Reconciler<StagedPaths> for ReleasedVolumes {
+impl Reconciler<StagedPaths> for UnstageReconciler {
     fn name(&self) -> &'static str {
         "csi-unstage"
     }
@@ -265,8 +265,8 @@ impl Reconciler<StagedPaths> for ReleasedVolumes {
         match self.0.unstage(paths).await {
             Ok(()) => Ok(Action::AwaitChange),
             Err(e) => Err(CallError::Unavailable {
-                reason: chain(&e),
-                maybe_done: false,
+                reason: error_chain(&e),
+                maybe_executed: false,
             }),
         }
     }

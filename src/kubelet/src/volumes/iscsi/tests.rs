@@ -76,8 +76,8 @@ impl Mounts for FakeHost {
         self.mounts.unmount(target)
     }
 
-    fn mount_points_under(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
-        self.mounts.mount_points_under(dir)
+    fn mount_points_at_or_below(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
+        self.mounts.mount_points_at_or_below(dir)
     }
 }
 
@@ -91,7 +91,7 @@ async fn a_disk_is_formatted_once_and_detached_after_its_last_pod() {
     });
     let root = RootDir::new(dir.path());
     let mut plugin = IscsiPlugin::new(root, host.clone(), host.clone());
-    plugin.by_path = dir.path().to_owned();
+    plugin.by_path_dir = dir.path().to_owned();
     let source = IscsiSource {
         target_portal: "10.0.0.1".into(),
         iqn: "iqn.x".into(),
@@ -132,7 +132,7 @@ async fn a_disk_is_formatted_once_and_detached_after_its_last_pod() {
     assert_eq!(count("--logout"), 1);
     assert!(
         host.mounts
-            .mount_points_under(dir.path())
+            .mount_points_at_or_below(dir.path())
             .expect("listed")
             .is_empty()
     );
@@ -166,7 +166,7 @@ impl HostTools for NoTools {
 }
 
 #[tokio::test]
-async fn a_host_without_an_initiator_says_so_and_lets_the_pod_terminate() {
+async fn without_iscsiadm_attach_fails_with_a_message_and_detach_succeeds() {
     let dir = tempfile::tempdir().expect("a directory");
     let (source, secret) = (IscsiSource::default(), HashMap::new());
     let disk = IscsiDisk::new(&source).expect("a disk");

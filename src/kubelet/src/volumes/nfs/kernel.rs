@@ -16,7 +16,8 @@ use rustix::mount::{self, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFl
 const VERSIONS: [&str; 3] = ["4.2", "4.1", "4.0"];
 /// Options that mount(8) and mount.nfs(8) evaluate themselves, and that have no meaning for a volume.
 const HELPER_OPTIONS: [&str; 7] = ["_netdev", "auto", "noauto", "nofail", "bg", "fg", "retry"];
-const INSTALL_HELPER: &str = "mount.nfs is not installed (on Debian: apt-get install nfs-common)";
+const MISSING_HELPER_MESSAGE: &str =
+    "mount.nfs is not installed (on Debian: apt-get install nfs-common)";
 /// The length of a message of the kernel about an option, at most.
 const MESSAGE_BYTES_MAX: usize = 512;
 
@@ -39,7 +40,9 @@ impl MountPlan {
                 "vers" | "nfsvers" => version = value,
                 "v2" | "v3" | "v4" | "v4.0" | "v4.1" | "v4.2" => version = &key[1..],
                 "sec" if value.contains("krb5") => {
-                    return Err(format!("{option} needs rpc.gssd, and {INSTALL_HELPER}"));
+                    return Err(format!(
+                        "{option} needs rpc.gssd, and {MISSING_HELPER_MESSAGE}"
+                    ));
                 }
                 _ if key.is_empty() || key.starts_with("x-") || HELPER_OPTIONS.contains(&key) => {}
                 _ => options.push((*option).to_owned()),
@@ -47,7 +50,7 @@ impl MountPlan {
         }
         if matches!(version, "2" | "3") && !options.iter().any(|o| o == "nolock") {
             return Err(format!(
-                "NFS version {version} needs rpc.statd or the mount option nolock, and {INSTALL_HELPER}"
+                "NFS version {version} needs rpc.statd or the mount option nolock, and {MISSING_HELPER_MESSAGE}"
             ));
         }
         let has_minor = options.iter().any(|o| o.starts_with("minorversion="));
@@ -61,7 +64,11 @@ impl MountPlan {
 
     /// Creates a mount of `export` (`SERVER:PATH`) that is attached nowhere, from the first address that works. Blocks until the server
     /// responds or the kernel gives up. The error is a message for an event.
-    pub(super) fn create(&self, export: &str, addresses: &[IpAddr]) -> Result<OwnedFd, String> {
+    pub(super) fn create_detached_mount(
+        &self,
+        export: &str,
+        addresses: &[IpAddr],
+    ) -> Result<OwnedFd, String> {
         let mut failure = "the server has no address".to_owned();
         for address in addresses {
             for version in &self.versions {
@@ -120,7 +127,7 @@ fn describe(context: &OwnedFd, errno: Errno) -> String {
     }
 }
 
-/// Attaches a mount of [`MountPlan::create`] to a directory.
+/// Attaches a mount of [`MountPlan::create_detached_mount`] to a directory.
 pub(super) fn attach(mount: &OwnedFd, dir: &Path) -> io::Result<()> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
     Ok(mount::move_mount(mount, "", CWD, dir, flags)?)

@@ -4,8 +4,8 @@ use kontiki_api::{Resource, catalogue};
 use tonic::Status;
 
 use super::*;
-use crate::testing::csi_driver::{FakeDriver, Fault, NAME};
-use crate::testing::plugin::until;
+use crate::testing::csi_driver::{DRIVER_NAME, FakeDriver, Fault};
+use crate::testing::plugin::wait_until;
 
 mod shared_expansion;
 
@@ -26,12 +26,12 @@ impl Fixture {
     async fn start() -> Fixture {
         let api = FakeApi::default();
         api.put(known::nodes(), json!({"metadata": {"name": "node1"}}));
-        let driver = json!({"metadata": {"name": NAME},
+        let driver = json!({"metadata": {"name": DRIVER_NAME},
             "spec": {"attachRequired": false, "podInfoOnMount": true, "volumeLifecycleModes": ["Persistent", "Ephemeral"]}});
         api.put(storage_resource("csidrivers"), driver);
         let dir = tempfile::tempdir().expect("a directory");
         let driver = FakeDriver::serve(dir.path());
-        let volumes = volumes_of(&api, dir.path(), Arc::new(FakeMounts::default()));
+        let volumes = new_volumes_with_api(&api, dir.path(), Arc::new(FakeMounts::default()));
         let fixture = Fixture {
             api,
             volumes,
@@ -47,22 +47,22 @@ impl Fixture {
         self.volumes.start(&Metrics::default(), &self.tasks);
         let handlers = vec![self.volumes.csi_handler()];
         crate::plugin_watcher::start(self.dir.path(), handlers, &self.tasks);
-        until("the driver is registered", || {
-            self.driver.registered().is_some()
+        wait_until("the driver is registered", || {
+            self.driver.registration_status().is_some()
         })
         .await;
-        let status = self.driver.registered().expect("there");
+        let status = self.driver.registration_status().expect("there");
         assert!(status.plugin_registered, "{}", status.error);
     }
 
     /// A bound claim `data` for the volume `pv` of the driver, and a pod that uses it.
-    fn claim(&self, uid: &str) -> Pod {
+    fn pod_with_bound_claim(&self, uid: &str) -> Pod {
         let claims = known::persistentvolumeclaims();
         let claim = self.api.put(claims, json!({"metadata": {"namespace": "n", "name": "data"},
             "spec": {"volumeName": "pv"}, "status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}}));
         self.api.put(known::persistentvolumes(), json!({"metadata": {"name": "pv"}, "spec": {
             "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "mountOptions": ["noatime"],
-            "csi": {"driver": NAME, "volumeHandle": "h", "fsType": "ext4"}, "claimRef": {"uid": claim["metadata"]["uid"]},
+            "csi": {"driver": DRIVER_NAME, "volumeHandle": "h", "fsType": "ext4"}, "claimRef": {"uid": claim["metadata"]["uid"]},
         }}));
         let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
         let mut pod = pod(json!({"volumes": [volume], "containers": [{"name": "c"}]}));
@@ -71,7 +71,7 @@ impl Fixture {
     }
 
     /// Does what the resizer does after it has expanded the volume `pv`.
-    fn expand(&self) {
+    fn simulate_resizer(&self) {
         let (volumes, claims) = (known::persistentvolumes(), known::persistentvolumeclaims());
         let mut volume = self.api.object(volumes, "", "pv").expect("there");
         volume["spec"]["capacity"]["storage"] = "2Gi".into();
@@ -100,12 +100,12 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn a_volume_is_attached_staged_and_published_and_all_of_it_reversed() {
+async fn a_volume_is_attached_staged_and_published_then_unpublished_and_unstaged() {
     let fixture = Fixture::start().await;
     let csi_nodes = fixture.api.objects(storage_resource("csinodes"));
     assert_eq!(
         csi_nodes[0]["spec"]["drivers"],
-        json!([{"name": NAME, "nodeID": "id-1", "topologyKeys": ["topology.fake/zone"], "allocatable": {"count": 3}}])
+        json!([{"name": DRIVER_NAME, "nodeID": "id-1", "topologyKeys": ["topology.fake/zone"], "allocatable": {"count": 3}}])
     );
     let node = fixture
         .api
@@ -114,13 +114,13 @@ async fn a_volume_is_attached_staged_and_published_and_all_of_it_reversed() {
     assert_eq!(node["metadata"]["labels"]["topology.fake/zone"], "z1");
 
     let drivers = storage_resource("csidrivers");
-    let mut driver = fixture.api.object(drivers, "", NAME).expect("there");
+    let mut driver = fixture.api.object(drivers, "", DRIVER_NAME).expect("there");
     driver["spec"]["attachRequired"] = true.into();
     fixture.api.put(drivers, driver);
-    let pod = &fixture.claim("u1");
+    let pod = &fixture.pod_with_bound_claim("u1");
     let attach = async {
         // The test attaches the volume as the control plane does, once the node reports it as in use.
-        let in_use = json!([format!("kubernetes.io/csi/{NAME}^h")]);
+        let in_use = json!([format!("kubernetes.io/csi/{DRIVER_NAME}^h")]);
         fixture
             .api
             .wait_for(known::nodes(), "use the volume", |n| {
@@ -128,7 +128,7 @@ async fn a_volume_is_attached_staged_and_published_and_all_of_it_reversed() {
             })
             .await;
         assert!(!fixture.driver.has_call("stage"), "it is not attached");
-        let name = "csi-".to_owned() + &sha2_hex(&format!("h{NAME}node1"));
+        let name = "csi-".to_owned() + &sha2_hex(&format!("h{DRIVER_NAME}node1"));
         let status = json!({"attached": true, "attachmentMetadata": {"device": "sdx"}});
         let attachment = json!({"metadata": {"name": name}, "status": status});
         fixture
@@ -148,7 +148,7 @@ async fn a_volume_is_attached_staged_and_published_and_all_of_it_reversed() {
         .join("pods/u1/volumes/kubernetes.io~csi/pv/mount");
     assert_eq!(paths.expect("set up")["data"], target);
     assert_eq!(fixture.driver.take_calls(), ["stage h", "publish h"]);
-    let request = fixture.driver.published();
+    let request = fixture.driver.last_publish_request();
     assert_eq!(request.publish_context["device"], "sdx");
     assert_eq!(request.volume_context["csi.storage.k8s.io/pod.uid"], "u1");
     assert!(
@@ -176,26 +176,26 @@ fn sha2_hex(text: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_driver_that_hangs_delays_neither_other_volumes_nor_the_end_of_its_pod() {
+async fn a_driver_that_hangs_delays_neither_other_volumes_nor_pod_termination() {
     let fixture = Fixture::start().await;
-    let stuck = fixture.claim("stuck");
+    let stuck = fixture.pod_with_bound_claim("stuck");
     fixture.driver.set_fault("stage", Some(Fault::Hang));
     let terminating = CancellationToken::new();
-    let none = (ConfigObjects::default(), DownwardContext::default());
+    let empty_inputs = (ConfigObjects::default(), DownwardContext::default());
     let inputs = VolumeInputs {
-        objects: &none.0,
-        downward: &none.1,
+        objects: &empty_inputs.0,
+        downward: &empty_inputs.1,
         terminating: &terminating,
     };
     let others = async {
-        until("the driver hangs", || fixture.driver.has_call("stage")).await;
-        let inline = pod(json!({"volumes": [{"name": "v", "csi": {"driver": NAME}}]}));
+        wait_until("the driver hangs", || fixture.driver.has_call("stage")).await;
+        let inline = pod(json!({"volumes": [{"name": "v", "csi": {"driver": DRIVER_NAME}}]}));
         fixture
             .set_up(&inline)
             .await
             .expect("the inline volume is set up");
         assert_eq!(
-            fixture.driver.published().volume_context["csi.storage.k8s.io/ephemeral"],
+            fixture.driver.last_publish_request().volume_context["csi.storage.k8s.io/ephemeral"],
             "true"
         );
         fixture.tear_down(&inline).await.expect("torn down");
@@ -207,7 +207,7 @@ async fn a_driver_that_hangs_delays_neither_other_volumes_nor_the_end_of_its_pod
     fixture.driver.take_calls();
     fixture.tear_down(&stuck).await.expect("torn down");
     // The driver may have staged the volume, but it was not called to publish it.
-    until("it is unstaged", || fixture.driver.has_call("unstage")).await;
+    wait_until("it is unstaged", || fixture.driver.has_call("unstage")).await;
     assert_eq!(fixture.driver.take_calls(), ["unstage h"]);
     fixture.tasks.stop().await;
 }
@@ -215,7 +215,7 @@ async fn a_driver_that_hangs_delays_neither_other_volumes_nor_the_end_of_its_pod
 #[tokio::test]
 async fn volumes_are_unpublished_and_unstaged_after_a_kubelet_restart() {
     let mut fixture = Fixture::start().await;
-    let pod = fixture.claim("u1");
+    let pod = fixture.pod_with_bound_claim("u1");
     let refused = Status::invalid_argument("no such volume");
     fixture
         .driver
@@ -228,7 +228,7 @@ async fn volumes_are_unpublished_and_unstaged_after_a_kubelet_restart() {
     fixture.set_up(&pod).await.expect_err("the driver crashes");
     fixture.tasks.stop().await;
 
-    fixture.volumes = volumes_of(
+    fixture.volumes = new_volumes_with_api(
         &fixture.api,
         fixture.dir.path(),
         Arc::new(FakeMounts::default()),
@@ -252,7 +252,7 @@ async fn volumes_are_unpublished_and_unstaged_after_a_kubelet_restart() {
     while fixture.tear_down(&pod).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    until("it is unstaged", || fixture.driver.has_call("unstage")).await;
+    wait_until("it is unstaged", || fixture.driver.has_call("unstage")).await;
     assert_eq!(fixture.driver.take_calls(), ["unpublish h", "unstage h"]);
     fixture.tasks.stop().await;
 }
@@ -260,10 +260,10 @@ async fn volumes_are_unpublished_and_unstaged_after_a_kubelet_restart() {
 #[tokio::test]
 async fn the_driver_grows_the_file_system_of_an_expanded_volume() {
     let fixture = Fixture::start().await;
-    let pod = fixture.claim("u1");
+    let pod = fixture.pod_with_bound_claim("u1");
     fixture.set_up(&pod).await.expect("set up");
     assert!(!fixture.driver.has_call("expand"));
-    fixture.expand();
+    fixture.simulate_resizer();
     fixture.set_up(&pod).await.expect("set up again");
     assert!(fixture.driver.has_call("expand h"));
     assert_eq!(fixture.claim_status()["capacity"]["storage"], "2Gi");
@@ -273,8 +273,8 @@ async fn the_driver_grows_the_file_system_of_an_expanded_volume() {
 #[tokio::test]
 async fn a_refused_expansion_shows_in_the_claim_and_does_not_block_pods_for_ever() {
     let fixture = Fixture::start().await;
-    let pod = fixture.claim("u1");
-    fixture.expand();
+    let pod = fixture.pod_with_bound_claim("u1");
+    fixture.simulate_resizer();
     for (error, is_mounted, state, conditions) in [
         (Status::aborted("busy"), false, "NodeResizePending", 0),
         (Status::internal("broken"), false, "NodeResizePending", 1),
@@ -312,13 +312,16 @@ async fn a_refused_expansion_shows_in_the_claim_and_does_not_block_pods_for_ever
 #[tokio::test]
 async fn a_volume_is_staged_again_after_a_failed_call_to_unstage_it() {
     let fixture = Fixture::start().await;
-    let (first, driver) = (fixture.claim("u1"), &fixture.driver);
+    let (first, driver) = (fixture.pod_with_bound_claim("u1"), &fixture.driver);
     fixture.set_up(&first).await.expect("set up");
     driver.set_fault("unstage", Some(Fault::Fail(Status::unavailable("lost"))));
     fixture.tear_down(&first).await.expect("torn down");
-    until("it is unstaged", || driver.has_call("unstage")).await;
+    wait_until("it is unstaged", || driver.has_call("unstage")).await;
     driver.take_calls();
-    fixture.set_up(&fixture.claim("u2")).await.expect("set up");
+    fixture
+        .set_up(&fixture.pod_with_bound_claim("u2"))
+        .await
+        .expect("set up");
     assert!(driver.has_call("stage"));
     fixture.tasks.stop().await;
 }
@@ -326,7 +329,7 @@ async fn a_volume_is_staged_again_after_a_failed_call_to_unstage_it() {
 #[tokio::test]
 async fn sub_paths_are_unmounted_before_the_driver_is_called() {
     let fixture = Fixture::start().await;
-    let pod = fixture.claim("u1");
+    let pod = fixture.pod_with_bound_claim("u1");
     fixture.set_up(&pod).await.expect("set up");
     let (mounts, target) = (
         &*fixture.volumes.mounts,
@@ -347,10 +350,10 @@ async fn sub_paths_are_unmounted_before_the_driver_is_called() {
 #[tokio::test]
 async fn a_published_volume_stays_staged_when_the_driver_fails_after_a_kubelet_restart() {
     let mut fixture = Fixture::start().await;
-    let pod = fixture.claim("u1");
+    let pod = fixture.pod_with_bound_claim("u1");
     fixture.set_up(&pod).await.expect("set up");
     fixture.tasks.stop().await;
-    fixture.volumes = volumes_of(
+    fixture.volumes = new_volumes_with_api(
         &fixture.api,
         fixture.dir.path(),
         Arc::new(FakeMounts::default()),
@@ -369,6 +372,6 @@ async fn a_published_volume_stays_staged_when_the_driver_fails_after_a_kubelet_r
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     fixture.tear_down(&pod).await.expect("torn down");
-    until("it is unstaged", || fixture.driver.has_call("unstage")).await;
+    wait_until("it is unstaged", || fixture.driver.has_call("unstage")).await;
     fixture.tasks.stop().await;
 }

@@ -27,7 +27,7 @@ async fn the_group_is_applied_once_for_each_pod_and_not_through_a_read_only_clai
         let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data", "readOnly": read_only}});
         let mut pod = pod(json!({"securityContext": {"fsGroup": group}, "volumes": [volume]}));
         pod.metadata.uid = uid.to_owned();
-        let restarted = volumes_of(&api, dir.path(), Arc::new(FakeMounts::default()));
+        let restarted = new_volumes_with_api(&api, dir.path(), Arc::new(FakeMounts::default()));
         set_up(&restarted, &pod, &ConfigObjects::default())
             .await
             .expect("set up");

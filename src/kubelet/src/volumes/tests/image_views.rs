@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::fake_runtime::FakeRuntime;
-use crate::testing::plugin::until;
+use crate::testing::plugin::wait_until;
 
 const IMAGE: &str = "example/data:1";
 
@@ -11,36 +11,39 @@ async fn a_view_that_is_created_after_the_tear_down_of_its_volume_is_removed() {
     let dir = tempfile::tempdir().expect("a directory");
     let socket = dir.path().join(RUNTIME_SOCKET);
     let runtime = FakeRuntime::serve(&socket, [10, 244, 0, 0].into()).expect("a free socket");
-    let pod_volumes = volumes(dir.path(), Arc::new(FakeMounts::default()));
+    let pod_volumes = new_volumes(dir.path(), Arc::new(FakeMounts::default()));
     let running = pod(json!({"volumes": [{"name": "v", "image": {"reference": IMAGE}}]}));
     let objects = ConfigObjects::default();
     set_up(&pod_volumes, &running, &objects)
         .await
         .expect("set up");
     pod_volumes
-        .mount_image(UID, "v", IMAGE)
+        .mount_image(POD_UID, "v", IMAGE)
         .await
         .expect("mounted");
 
     // The runtime completes a call that has timed out, for a pod whose directory is gone.
-    let gone = pod_volumes.plugin_dir::<ImagePlugin>("gone").join("v");
+    let removed_dir = pod_volumes.plugin_dir::<ImagePlugin>("gone").join("v");
     let client = Runtime::new(&socket);
     client
-        .create_image_view(IMAGE, "late", &gone)
+        .create_image_view(IMAGE, "late", &removed_dir)
         .await
         .expect("created");
-    assert_eq!(runtime.views(), 2);
+    assert_eq!(runtime.image_view_count(), 2);
 
     let tasks = Tasks::default();
     pod_volumes.start(&Metrics::default(), &tasks);
-    until("a view is removed", || runtime.views() < 2).await;
+    wait_until("a view is removed", || runtime.image_view_count() < 2).await;
     tasks.stop().await;
     pod_volumes
         .image
         .remove_orphaned_views()
         .await
         .expect("collected");
-    let left = client.image_views().await.expect("listed");
-    let dirs: Vec<PathBuf> = left.into_iter().map(|(_, dir)| dir).collect();
-    assert_eq!(dirs, [pod_volumes.plugin_dir::<ImagePlugin>(UID).join("v")]);
+    let remaining_views = client.image_views().await.expect("listed");
+    let dirs: Vec<PathBuf> = remaining_views.into_iter().map(|(_, dir)| dir).collect();
+    assert_eq!(
+        dirs,
+        [pod_volumes.plugin_dir::<ImagePlugin>(POD_UID).join("v")]
+    );
 }

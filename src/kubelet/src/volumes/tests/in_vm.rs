@@ -113,7 +113,7 @@ async fn mount_nfs_with_options_and_without_the_helper() {
 
 async fn share_an_nfs_export() {
     let dir = tempfile::tempdir().expect("a directory");
-    let pod_volumes = volumes(dir.path(), Arc::new(KernelMounts));
+    let pod_volumes = new_volumes(dir.path(), Arc::new(KernelMounts));
     let nfs = |path: &str, read_only: bool| json!({"nfs": {"server": "127.0.0.1", "path": path, "readOnly": read_only}});
     let writer = mount(&pod_volumes, "writer", nfs("/", false))
         .await
@@ -134,7 +134,7 @@ async fn share_an_nfs_export() {
     }
     assert!(
         KernelMounts
-            .mount_points_under(dir.path())
+            .mount_points_at_or_below(dir.path())
             .expect("listed")
             .is_empty()
     );
@@ -159,8 +159,8 @@ async fn iscsi_disks_share_a_session_and_keep_their_files() {
         );
     }
     let disk = |lun: u8, secret: &str| json!({"iscsi": {"targetPortal": "127.0.0.1", "iqn": TARGET, "lun": lun, "chapAuthSession": true, "secretRef": {"name": secret}}});
-    let sessions = || entries(Path::new("/sys/class/iscsi_session")).len();
-    let pod_volumes = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
+    let sessions = || dir_entry_names(Path::new("/sys/class/iscsi_session")).len();
+    let pod_volumes = new_volumes_with_api(&api, dir.path(), Arc::new(KernelMounts));
     let message = mount(&pod_volumes, "first", disk(1, "wrong"))
         .await
         .expect_err("the target refuses");
@@ -180,7 +180,7 @@ async fn iscsi_disks_share_a_session_and_keep_their_files() {
     assert!(!second.join("file").exists());
 
     // A restarted kubelet finds the disks through the record files in the pods' directories.
-    let pod_volumes = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
+    let pod_volumes = new_volumes_with_api(&api, dir.path(), Arc::new(KernelMounts));
     unmount(&pod_volumes, "first").await;
     assert_eq!(sessions(), 1);
     unmount(&pod_volumes, "second").await;
@@ -192,7 +192,7 @@ async fn iscsi_disks_share_a_session_and_keep_their_files() {
     unmount(&pod_volumes, "again").await;
     assert!(
         KernelMounts
-            .mount_points_under(dir.path())
+            .mount_points_at_or_below(dir.path())
             .expect("listed")
             .is_empty()
     );
@@ -202,10 +202,10 @@ async fn iscsi_disks_share_a_session_and_keep_their_files() {
 async fn a_control_group_limits_the_huge_pages_of_a_volume() {
     shell("echo 4 >/proc/sys/vm/nr_hugepages");
     let dir = tempfile::tempdir().expect("a directory");
-    let pod_volumes = volumes(dir.path(), Arc::new(KernelMounts));
+    let pod_volumes = new_volumes(dir.path(), Arc::new(KernelMounts));
     let pages = mount(
         &pod_volumes,
-        UID,
+        POD_UID,
         json!({"emptyDir": {"medium": "HugePages"}}),
     )
     .await;
@@ -220,5 +220,5 @@ async fn a_control_group_limits_the_huge_pages_of_a_volume() {
         "mkdir /sys/fs/cgroup/pods/one/c; echo $$ >/sys/fs/cgroup/pods/one/c/cgroup.procs; cd {}; fallocate -l 2M first; ! fallocate -l 2M second",
         pages.expect("mounted").display()
     ));
-    unmount(&pod_volumes, UID).await;
+    unmount(&pod_volumes, POD_UID).await;
 }

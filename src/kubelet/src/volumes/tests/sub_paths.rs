@@ -5,13 +5,16 @@ use super::*;
 #[tokio::test]
 async fn a_read_only_sub_path_is_an_empty_directory_until_its_key_exists() {
     let dir = tempfile::tempdir().expect("a directory");
-    let pod_volumes = volumes(dir.path(), Arc::new(FakeMounts::default()));
+    let pod_volumes = new_volumes(dir.path(), Arc::new(FakeMounts::default()));
     let mount = json!({"name": "keys", "mountPath": "/k", "subPath": "k", "readOnly": true});
     let pod = pod(json!({
         "volumes": [{"name": "keys", "secret": {"secretName": "keys", "optional": true}}],
         "containers": [{"name": "c", "volumeMounts": [mount]}],
     }));
-    for (objects, is_dir) in [(ConfigObjects::default(), true), (keys(), false)] {
+    for (objects, is_dir) in [
+        (ConfigObjects::default(), true),
+        (objects_with_secret(), false),
+    ] {
         let paths = set_up(&pod_volumes, &pod, &objects).await.expect("set up");
         let mounts = pod_volumes
             .mounts(&pod, &pod.spec.containers[0], &paths, &[])
@@ -26,7 +29,7 @@ async fn a_read_only_sub_path_is_an_empty_directory_until_its_key_exists() {
 #[tokio::test]
 async fn a_sub_path_needs_values_for_its_variables_and_is_not_created_in_a_read_only_claim() {
     let dir = tempfile::tempdir().expect("a directory");
-    let pod_volumes = volumes(dir.path(), Arc::new(FakeMounts::default()));
+    let pod_volumes = new_volumes(dir.path(), Arc::new(FakeMounts::default()));
     let paths = VolumePaths::from([("data".to_owned(), dir.path().to_owned())]);
     let is_mounted = async |read_only: bool, shard: &str| {
         let mount = json!({"name": "data", "mountPath": "/data", "subPathExpr": "shards/$(SHARD)"});
@@ -48,13 +51,13 @@ async fn a_sub_path_needs_values_for_its_variables_and_is_not_created_in_a_read_
 #[tokio::test]
 async fn a_sub_path_does_not_block_the_async_runtime() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (ran, runs) = mpsc::channel();
-    let pod_volumes = volumes(dir.path(), Arc::new(SlowMounts(runs.into())));
+    let (sender, receiver) = mpsc::channel();
+    let pod_volumes = new_volumes(dir.path(), Arc::new(SlowMounts(receiver.into())));
     let paths = VolumePaths::from([("data".to_owned(), dir.path().to_owned())]);
     let mount = json!({"name": "data", "mountPath": "/data", "subPath": "a"});
     let pod = pod(json!({"containers": [{"name": "c", "volumeMounts": [mount]}]}));
     let mounts = pod_volumes.mounts(&pod, &pod.spec.containers[0], &paths, &[]);
-    let (mounts, sent) = tokio::join!(mounts, async { ran.send(()) });
+    let (mounts, sent) = tokio::join!(mounts, async { sender.send(()) });
     sent.expect("awaited");
     mounts.expect("mounted");
 }

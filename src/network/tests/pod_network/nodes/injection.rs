@@ -22,7 +22,7 @@ fn pods_cannot_reach_the_port_of_the_tunnel() {
     send_packet(&first.pod, &second.pod, other_pod, 100);
     let socket = first
         .pod
-        .inside(|| UdpSocket::bind("0.0.0.0:0").expect("a free port"));
+        .run_inside(|| UdpSocket::bind("0.0.0.0:0").expect("a free port"));
     let bridges = [1, 2].map(|node| Ipv4Addr::new(10, 244, node, 1));
     for to in [first.address, second.address].into_iter().chain(bridges) {
         socket.send_to(b"x", (to, TUNNEL_PORT)).expect("sent");

@@ -4,7 +4,7 @@
 use std::net::TcpStream;
 
 use kontiki_api::catalogue::known;
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Tasks, error_chain};
 use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_network::node_view::WIREGUARD_KEY_ANNOTATION;
@@ -13,7 +13,7 @@ use kontiki_reconcile::fake::FakeApi;
 
 use super::{TestCluster, check_connectivity};
 use crate::ipv6;
-use crate::support::{TIMEOUT, config, run_agent, source_address_from};
+use crate::support::{TIMEOUT, node_config, run_pod_network_until, source_address_seen_by_server};
 
 /// Counts the packets that leave a node outside of the tunnel.
 const CLEARTEXT_RULES: [&str; 3] = [
@@ -28,14 +28,14 @@ fn has_wireguard() -> bool {
     let node = NetworkNamespace::new("node");
     let config = NetworkConfig {
         mode: NetworkMode::WireGuard,
-        ..config("n1", [127, 0, 0, 1].into(), dir.path())
+        ..node_config("n1", [127, 0, 0, 1].into(), dir.path())
     };
     let refusal = node.block_on(|| async {
         let tasks = Tasks::default();
         let host = HostNetwork::system(&tasks).expect("a netlink socket");
         let started = PodNetwork::start(config, &FakeApi::default().api(), &host, &tasks).await;
         tasks.stop().await;
-        started.err().map(|e| chain(&e))
+        started.err().map(|e| error_chain(&e))
     });
     let Some(refusal) = refusal else {
         return true;
@@ -69,26 +69,26 @@ fn pods_communicate_encrypted_and_nodes_change_their_mode() {
         mode: NetworkMode::Vxlan,
         ..second.config.clone()
     };
-    run_agent(&second.ns, &vxlan, &cluster.api, || public_key().is_null());
+    run_pod_network_until(&second.ns, &vxlan, &cluster.api, || public_key().is_null());
     let links = second.ns.ip("link");
     assert!(links.contains(VXLAN_LINK) && !links.contains(WIREGUARD_LINK));
-    run_agent(&first.ns, &first.config, &cluster.api, || true);
+    run_pod_network_until(&first.ns, &first.config, &cluster.api, || true);
     for address in [TestCluster::pod_ip(1), second.address] {
         let connected = first
             .pod
-            .inside(|| TcpStream::connect_timeout(&(address, 7000).into(), TIMEOUT));
+            .run_inside(|| TcpStream::connect_timeout(&(address, 7000).into(), TIMEOUT));
         let error = connected.expect_err("there is no tunnel");
         assert_eq!(error.kind(), std::io::ErrorKind::HostUnreachable);
     }
 
     // The node changes back, with the key from its disk.
-    run_agent(&second.ns, &second.config, &cluster.api, || {
+    run_pod_network_until(&second.ns, &second.config, &cluster.api, || {
         public_key() == key
     });
-    cluster.run_agent(first);
+    cluster.run_pod_network(first);
     let to_second = format!("{}:7000", TestCluster::pod_ip(1));
     assert_eq!(
-        source_address_from(&first.pod, &to_second, &second.pod),
+        source_address_seen_by_server(&first.pod, &to_second, &second.pod),
         TestCluster::pod_ip(0).to_string()
     );
     assert_eq!(first.ns.packet_count("ip seen cleartext"), 0);
@@ -97,7 +97,7 @@ fn pods_communicate_encrypted_and_nodes_change_their_mode() {
 #[test]
 fn a_vxlan_network_changes_to_one_ipv6_tunnel_for_both_families() {
     if has_wireguard() {
-        ipv6::check(&[
+        ipv6::check_connectivity_after(&[
             ("IPv6,IPv4", NetworkMode::Vxlan),
             ("IPv6,IPv4", NetworkMode::WireGuard),
         ]);

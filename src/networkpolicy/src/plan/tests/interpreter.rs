@@ -15,23 +15,23 @@ enum Verdict {
 
 /// Whether the packet passes the hook.
 pub(super) fn passes(table: &FakeTable, packet: &Packet) -> bool {
-    !matches!(chain(table, "postrouting", packet), Verdict::Drop)
+    !matches!(evaluate_chain(table, "postrouting", packet), Verdict::Drop)
 }
 
-fn chain(table: &FakeTable, name: &str, packet: &Packet) -> Verdict {
+fn evaluate_chain(table: &FakeTable, name: &str, packet: &Packet) -> Verdict {
     for rule in &table.chains[name] {
         let mut rest = rule.as_str();
         loop {
-            match statement(table, &mut rest, packet) {
-                Statement::Matches => {}
-                Statement::Breaks => break,
-                Statement::Jump(target) => match chain(table, &target, packet) {
+            match evaluate_statement(table, &mut rest, packet) {
+                StatementResult::Matches => {}
+                StatementResult::DoesNotMatch => break,
+                StatementResult::Jump(target) => match evaluate_chain(table, &target, packet) {
                     Verdict::Return => break,
                     verdict => return verdict,
                 },
                 // When a chain that was entered by `goto` returns, its caller returns too.
-                Statement::Goto(target) => return chain(table, &target, packet),
-                Statement::Verdict(verdict) => return verdict,
+                StatementResult::Goto(target) => return evaluate_chain(table, &target, packet),
+                StatementResult::Verdict(verdict) => return verdict,
             }
             if rest.is_empty() {
                 break;
@@ -41,32 +41,32 @@ fn chain(table: &FakeTable, name: &str, packet: &Packet) -> Verdict {
     Verdict::Return
 }
 
-enum Statement {
+enum StatementResult {
     Matches,
-    Breaks,
+    DoesNotMatch,
     Jump(String),
     Goto(String),
     Verdict(Verdict),
 }
 
 /// Matches that depend on kernel state, with their fixed result for the first packet of a forwarded connection.
-const FIXED: [(&str, bool); 4] = [
+const FIXED_MATCHES: [(&str, bool); 4] = [
     ("ct direction reply ct state established", false),
     ("ct state related", false),
     ("fib saddr type local", false),
     ("counter", true),
 ];
 
-fn matched(is_match: bool) -> Statement {
+fn matched(is_match: bool) -> StatementResult {
     if is_match {
-        Statement::Matches
+        StatementResult::Matches
     } else {
-        Statement::Breaks
+        StatementResult::DoesNotMatch
     }
 }
 
 /// Removes the next statement from the rule and evaluates it.
-fn statement(table: &FakeTable, rest: &mut &str, packet: &Packet) -> Statement {
+fn evaluate_statement(table: &FakeTable, rest: &mut &str, packet: &Packet) -> StatementResult {
     let rule = *rest;
     let mut take = |text: &str| -> bool {
         let found = rule.strip_prefix(text);
@@ -75,7 +75,7 @@ fn statement(table: &FakeTable, rest: &mut &str, packet: &Packet) -> Statement {
         }
         found.is_some()
     };
-    for (text, result) in FIXED {
+    for (text, result) in FIXED_MATCHES {
         if take(text) {
             return matched(result);
         }
@@ -83,7 +83,7 @@ fn statement(table: &FakeTable, rest: &mut &str, packet: &Packet) -> Statement {
     // The addresses in these tests are never local to the node.
     for text in ["fib saddr type != local", "fib daddr type != local"] {
         if take(text) {
-            return Statement::Matches;
+            return StatementResult::Matches;
         }
     }
     for (text, verdict) in [
@@ -92,19 +92,19 @@ fn statement(table: &FakeTable, rest: &mut &str, packet: &Packet) -> Statement {
         ("return", Verdict::Return),
     ] {
         if take(text) {
-            return Statement::Verdict(verdict);
+            return StatementResult::Verdict(verdict);
         }
     }
     let last_word = || rule.rsplit(' ').next().expect("a word").to_owned();
     if rule.starts_with("jump ") {
-        return Statement::Jump(last_word());
+        return StatementResult::Jump(last_word());
     }
     if rule.starts_with("goto ") {
-        return Statement::Goto(last_word());
+        return StatementResult::Goto(last_word());
     }
     if rule.starts_with("limit ") || rule.contains("update @") {
         *rest = "";
-        return Statement::Breaks;
+        return StatementResult::DoesNotMatch;
     }
     let keys = [
         ("ip saddr . ip daddr ", vec!["saddr", "daddr"]),
@@ -134,8 +134,8 @@ fn statement(table: &FakeTable, rest: &mut &str, packet: &Packet) -> Statement {
         let target = table.maps[map].get(&values.join(" . "));
         *rest = "";
         return match target.and_then(|t| t.strip_prefix("goto ")) {
-            Some(chain) => Statement::Goto(chain.to_owned()),
-            None => Statement::Breaks,
+            Some(chain) => StatementResult::Goto(chain.to_owned()),
+            None => StatementResult::DoesNotMatch,
         };
     }
     if let Some(elements) = operand.strip_prefix("{ ") {

@@ -70,7 +70,7 @@ impl Cluster {
     }
 
     /// The pod with this address; the newest, if there are several.
-    fn pod_at(&self, ip: IpAddr) -> Option<&PodView> {
+    fn pod_with_address(&self, ip: IpAddr) -> Option<&PodView> {
         let all = self.pods.iter();
         let at = all.filter(|(_, p)| p.has_network && p.addresses.contains(&ip));
         let newest = at.max_by_key(|(name, p)| (p.metadata.creation_timestamp.clone(), *name));
@@ -79,14 +79,15 @@ impl Cluster {
 
     pub(super) fn allows(&self, packet: &Packet) -> bool {
         // A pod can always reach itself.
-        let is_restricted = |ip| !self.passes(ip, packet);
+        let is_restricted = |ip| !self.pod_allows(ip, packet);
         let (from, to) = (packet.source, packet.destination);
-        !(is_restricted(from) || is_restricted(to)) || (from == to && self.pod_at(from).is_some())
+        !(is_restricted(from) || is_restricted(to))
+            || (from == to && self.pod_with_address(from).is_some())
     }
 
     /// Whether the policies of the pod with this address allow the packet, which is from or to it.
-    fn passes(&self, ip: IpAddr, packet: &Packet) -> bool {
-        let Some(pod) = self.pod_at(ip) else {
+    fn pod_allows(&self, ip: IpAddr, packet: &Packet) -> bool {
+        let Some(pod) = self.pod_with_address(ip) else {
             let range: IpNet = POD_RANGE.parse().expect("a range");
             return !range.contains(&ip);
         };
@@ -102,10 +103,16 @@ impl Cluster {
         }
         directions
             .into_iter()
-            .all(|(direction, peer)| self.passes_in(direction, pod, peer, packet))
+            .all(|(direction, peer)| self.pod_allows_in_direction(direction, pod, peer, packet))
     }
 
-    fn passes_in(&self, direction: &str, pod: &PodView, peer: IpAddr, packet: &Packet) -> bool {
+    fn pod_allows_in_direction(
+        &self,
+        direction: &str,
+        pod: &PodView,
+        peer: IpAddr,
+        packet: &Packet,
+    ) -> bool {
         let mut is_isolated = false;
         for (name, policy) in &self.policies {
             let spec = &policy.spec;
@@ -138,11 +145,11 @@ impl Cluster {
     fn rule_allows(&self, rule: &RuleView, namespace: &str, peer: IpAddr, packet: &Packet) -> bool {
         let mut peers = rule.peers.iter();
         let mut ports = rule.ports.iter();
-        (rule.peers.is_empty() || peers.any(|p| self.is_peer(p, namespace, peer)))
-            && (rule.ports.is_empty() || ports.any(|p| self.is_port(p, packet)))
+        (rule.peers.is_empty() || peers.any(|p| self.matches_peer(p, namespace, peer)))
+            && (rule.ports.is_empty() || ports.any(|p| self.matches_port(p, packet)))
     }
 
-    fn is_peer(&self, peer: &PeerView, namespace: &str, ip: IpAddr) -> bool {
+    fn matches_peer(&self, peer: &PeerView, namespace: &str, ip: IpAddr) -> bool {
         if let Some(block) = &peer.ip_block {
             let contains = |ip: IpAddr| {
                 let is_in = |cidr: &String| cidr.parse::<IpNet>().expect("a block").contains(&ip);
@@ -155,7 +162,7 @@ impl Cluster {
             });
             return contains(ip) || node.is_some_and(|n| n.addresses().any(contains));
         }
-        let Some(pod) = self.pod_at(ip) else {
+        let Some(pod) = self.pod_with_address(ip) else {
             return false;
         };
         let pod_namespace = &pod.metadata.namespace;
@@ -170,7 +177,7 @@ impl Cluster {
         in_namespace && selected.is_none_or(|s| matches(s, &pod.metadata.labels))
     }
 
-    fn is_port(&self, port: &PortView, packet: &Packet) -> bool {
+    fn matches_port(&self, port: &PortView, packet: &Packet) -> bool {
         let protocol = port.protocol.as_deref().unwrap_or("TCP").to_lowercase();
         if protocol != packet.protocol {
             return false;
@@ -182,7 +189,7 @@ impl Cluster {
                 (*first..=last).contains(&i64::from(packet.port))
             }
             Some(PortOrName::Name(name)) => {
-                let pod = self.pod_at(packet.destination);
+                let pod = self.pod_with_address(packet.destination);
                 let mut ports = pod.iter().flat_map(|p| &p.ports);
                 ports.any(|p| {
                     (p.protocol.name(), &p.name, p.port) == (packet.protocol, name, packet.port)

@@ -7,7 +7,7 @@ use kontiki_api::object::{get, list, map_mut, text};
 use kontiki_schema::{Schemas, Strictness};
 use serde_json::{Map, Value, json};
 
-use super::SOURCES;
+use super::METRIC_SOURCE_TYPES;
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
@@ -15,7 +15,7 @@ const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
 const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 
 /// The annotations that exist only in version 1. They are never stored.
-pub(super) const ANNOTATIONS: [&str; 4] = [METRICS, BEHAVIOR, CURRENT_METRICS, CONDITIONS];
+pub(super) const V1_ANNOTATIONS: [&str; 4] = [METRICS, BEHAVIOR, CURRENT_METRICS, CONDITIONS];
 
 /// A field of a metric source: its name in version 1, and its path in version 2.
 type SourceField = (&'static str, &'static [&'static str]);
@@ -69,7 +69,7 @@ fn source_fields(key: &str, is_status: bool) -> impl Iterator<Item = &'static So
 }
 
 pub(super) fn to_v2(object: &mut Value) {
-    let [metrics, behavior, current, conditions] = take_annotations(object);
+    let [metrics, behavior, current, conditions] = remove_v1_annotations(object);
     if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
         let metrics = metrics.and_then(|m| metrics_to_v2(&m, false));
         let mut metrics = metrics.unwrap_or_default();
@@ -81,8 +81,8 @@ pub(super) fn to_v2(object: &mut Value) {
         if !metrics.is_empty() {
             spec.insert("metrics".into(), metrics.into());
         }
-        let behavior = behavior.map(|b| with_initials(b, char::to_ascii_lowercase));
-        let behavior = behavior.and_then(|b| checked("spec", "behavior", b));
+        let behavior = behavior.map(|b| change_first_letter_of_keys(b, char::to_ascii_lowercase));
+        let behavior = behavior.and_then(|b| canonical_v2_field("spec", "behavior", b));
         if let Some(behavior) = behavior.filter(|b| *b != json!({})) {
             spec.insert("behavior".into(), behavior);
         }
@@ -97,7 +97,9 @@ pub(super) fn to_v2(object: &mut Value) {
         // The annotation includes the CPU.
         let current = current.and_then(|m| metrics_to_v2(&m, true)).or(cpu);
         status.insert("currentMetrics".into(), current.into());
-        if let Some(conditions) = conditions.and_then(|c| checked("status", "conditions", c)) {
+        if let Some(conditions) =
+            conditions.and_then(|c| canonical_v2_field("status", "conditions", c))
+        {
             status.insert("conditions".into(), conditions);
         }
         if status.get("currentReplicas").and_then(Value::as_i64) == Some(0) {
@@ -107,20 +109,20 @@ pub(super) fn to_v2(object: &mut Value) {
 }
 
 pub(super) fn to_v1(object: &mut Value) {
-    take_annotations(object);
+    remove_v1_annotations(object);
     let metrics = list(object, &["spec", "metrics"]).iter();
     let current = list(object, &["status", "currentMetrics"]).iter();
     let target_percent = metrics.clone().find_map(|m| cpu_percent(m, "target"));
     let current_percent = current.clone().find_map(|m| cpu_percent(m, "current"));
     let other_metrics = metrics.filter(|m| cpu_percent(m, "target").is_none());
     let behavior = get(object, &["spec", "behavior"]).cloned();
-    let carried: [Value; 4] = [
+    let annotation_values: [Value; 4] = [
         other_metrics.map(|m| metric_to_v1(m, false)).collect(),
-        with_initials(behavior.into(), char::to_ascii_uppercase),
+        change_first_letter_of_keys(behavior.into(), char::to_ascii_uppercase),
         current.map(|m| metric_to_v1(m, true)).collect(),
         list(object, &["status", "conditions"]).into(),
     ];
-    for (key, value) in ANNOTATIONS.into_iter().zip(carried) {
+    for (key, value) in V1_ANNOTATIONS.into_iter().zip(annotation_values) {
         if !value.is_null() && value != json!([]) {
             let annotations = map_mut(object, &["metadata", "annotations"]);
             annotations.insert(key.into(), value.to_string().into());
@@ -139,13 +141,13 @@ pub(super) fn to_v1(object: &mut Value) {
     }
 }
 
-/// Removes the [`ANNOTATIONS`], and returns the JSON value of each.
-pub(super) fn take_annotations(object: &mut Value) -> [Option<Value>; 4] {
+/// Removes the [`V1_ANNOTATIONS`], and returns the JSON value of each.
+pub(super) fn remove_v1_annotations(object: &mut Value) -> [Option<Value>; 4] {
     let annotations = object.pointer_mut("/metadata/annotations");
     let Some(annotations) = annotations.and_then(Value::as_object_mut) else {
         return Default::default();
     };
-    let taken = ANNOTATIONS.map(|key| annotations.remove(key));
+    let taken = V1_ANNOTATIONS.map(|key| annotations.remove(key));
     if annotations.is_empty() {
         map_mut(object, &["metadata"]).remove("annotations");
     }
@@ -153,16 +155,19 @@ pub(super) fn take_annotations(object: &mut Value) -> [Option<Value>; 4] {
 }
 
 /// The utilization in the `target` or `current` value of a metric of the CPU.
-fn cpu_percent(metric: &Value, side: &str) -> Option<Value> {
+fn cpu_percent(metric: &Value, target_or_current: &str) -> Option<Value> {
     let is_cpu =
         text(metric, &["type"]) == "Resource" && text(metric, &["resource", "name"]) == "cpu";
-    let percent = get(metric, &["resource", side, "averageUtilization"]);
+    let percent = get(
+        metric,
+        &["resource", target_or_current, "averageUtilization"],
+    );
     percent.filter(|_| is_cpu).cloned()
 }
 
 /// The sources that a metric has, each with its key.
 fn sources(metric: &Value) -> impl Iterator<Item = (&'static str, &Value)> {
-    let keys = SOURCES.into_iter().map(super::source_field);
+    let keys = METRIC_SOURCE_TYPES.into_iter().map(super::source_field);
     keys.filter_map(|key| Some((key, metric.get(key).filter(|s| s.is_object())?)))
 }
 
@@ -181,9 +186,9 @@ fn metrics_to_v2(metrics: &Value, is_status: bool) -> Option<Vec<Value>> {
     let metrics = metrics.as_array()?.iter();
     let converted = metrics.map(|m| metric_to_v2(m, is_status)).collect();
     let checked = if is_status {
-        checked("status", "currentMetrics", converted)
+        canonical_v2_field("status", "currentMetrics", converted)
     } else {
-        checked("spec", "metrics", converted)
+        canonical_v2_field("spec", "metrics", converted)
     };
     checked?.as_array().cloned()
 }
@@ -225,7 +230,7 @@ fn set_target_type(key: &str, target: &mut Map<String, Value>) {
 }
 
 /// Changes the case of the first letter of all keys, and drops nulls. The annotation for `behavior` has the names of Go's struct fields.
-fn with_initials(value: Value, case: fn(&char) -> char) -> Value {
+fn change_first_letter_of_keys(value: Value, case: fn(&char) -> char) -> Value {
     match value {
         Value::Object(fields) => {
             let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
@@ -233,17 +238,20 @@ fn with_initials(value: Value, case: fn(&char) -> char) -> Value {
                 let mut letters = key.chars();
                 let initial = letters.next().as_ref().map(case);
                 let key: String = initial.into_iter().chain(letters).collect();
-                (key, with_initials(value, case))
+                (key, change_first_letter_of_keys(value, case))
             });
             renamed.collect()
         }
-        Value::Array(items) => items.into_iter().map(|i| with_initials(i, case)).collect(),
+        Value::Array(items) => items
+            .into_iter()
+            .map(|i| change_first_letter_of_keys(i, case))
+            .collect(),
         scalar => scalar,
     }
 }
 
 /// The canonical form of a field of `spec` or `status` in version 2; `None` if the value is empty or does not match the schema.
-fn checked(section: &str, field: &str, value: Value) -> Option<Value> {
+fn canonical_v2_field(section: &str, field: &str, value: Value) -> Option<Value> {
     let schema = Schemas::builtin().get("autoscaling", "v2", "HorizontalPodAutoscaler")?;
     let mut object = json!({});
     object[section][field] = value;

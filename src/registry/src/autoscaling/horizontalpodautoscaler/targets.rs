@@ -9,7 +9,7 @@ use super::{conversion, source_field};
 const METRICS_SHOWN: usize = 2;
 
 /// The metrics with their current and target values. `object` may have either version.
-pub(super) fn targets(object: &Value) -> String {
+pub(super) fn targets_cell(object: &Value) -> String {
     let mut object = std::borrow::Cow::Borrowed(object);
     if text(&object, &["apiVersion"]) == "autoscaling/v1" {
         conversion::to_v2(object.to_mut());
@@ -26,7 +26,10 @@ pub(super) fn targets(object: &Value) -> String {
         .map(|(i, metric)| {
             // Version 1 moves the CPU to the end of the spec's metrics, but not of the current ones.
             let mut candidates = current.get(i).into_iter().chain(current);
-            target(metric, candidates.find(|c| identity(c) == identity(metric)))
+            format_metric(
+                metric,
+                candidates.find(|c| metric_identity(c) == metric_identity(metric)),
+            )
         });
     let more = match metrics.len().saturating_sub(METRICS_SHOWN) {
         0 => String::new(),
@@ -36,7 +39,7 @@ pub(super) fn targets(object: &Value) -> String {
 }
 
 /// The type of a metric, and the name of its resource or custom metric.
-fn identity(metric: &Value) -> [&str; 3] {
+fn metric_identity(metric: &Value) -> [&str; 3] {
     let metric_type = text(metric, &["type"]);
     let key = source_field(metric_type);
     [
@@ -46,7 +49,7 @@ fn identity(metric: &Value) -> [&str; 3] {
     ]
 }
 
-fn target(metric: &Value, metric_status: Option<&Value>) -> String {
+fn format_metric(metric: &Value, metric_status: Option<&Value>) -> String {
     let key = source_field(text(metric, &["type"]));
     let target = get(metric, &[key, "target"]).unwrap_or(&Value::Null);
     let current = metric_status
@@ -89,9 +92,9 @@ mod tests {
             [metric("cpu", cpu), metric("memory", memory)]
         };
         let mut object = json!({"spec": {"metrics": metrics("target", 80, 90)}, "status": {"currentMetrics": metrics("current", 8, 9)}});
-        assert_eq!(targets(&object), "cpu: 8%/80%, memory: 9%/90%");
+        assert_eq!(targets_cell(&object), "cpu: 8%/80%, memory: 9%/90%");
         conversion::to_v1(&mut object);
         object["apiVersion"] = "autoscaling/v1".into();
-        assert_eq!(targets(&object), "memory: 9%/90%, cpu: 8%/80%");
+        assert_eq!(targets_cell(&object), "memory: 9%/90%, cpu: 8%/80%");
     }
 }

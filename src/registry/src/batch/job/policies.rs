@@ -15,14 +15,14 @@ const SUCCEEDED_INDEXES_BYTES_MAX: usize = 64 * 1024;
 const FAILED_INDEXES_MAX: i64 = 100_000;
 /// The limit for failed indexes and for the parallelism of a Job with more completions than [`FAILED_INDEXES_MAX`].
 const LARGE_JOB_INDEXES_MAX: i64 = 10_000;
-const NEEDS_INDEXES: &str = "requires indexed completion mode";
+const NEEDS_INDEXED_MODE_MESSAGE: &str = "requires indexed completion mode";
 
 fn is_indexed(spec: &Value) -> bool {
     text(spec, &["completionMode"]) == "Indexed"
 }
 
 /// Returns the items of a list of rules, and reports a list that is too long.
-pub(super) fn limited<'a>(
+pub(super) fn list_with_max_length<'a>(
     errors: &mut Errors,
     at: &Path,
     parent: &'a Value,
@@ -45,7 +45,9 @@ pub(super) fn validate_index_limits(errors: &mut Errors, at: &Path, spec: &Value
     }
     if matches!(text(spec, &["completionMode"]), "" | "NonIndexed") {
         for key in [per_index, failed] {
-            errors.extend(number(key).map(|n| Error::invalid(&at.child(key), n, NEEDS_INDEXES)));
+            errors.extend(
+                number(key).map(|n| Error::invalid(&at.child(key), n, NEEDS_INDEXED_MODE_MESSAGE)),
+            );
         }
         return;
     }
@@ -78,7 +80,7 @@ pub(super) fn validate_index_limits(errors: &mut Errors, at: &Path, spec: &Value
 
 /// Validates `onPodConditions` of a rule of the failure policy.
 pub(super) fn validate_pod_conditions(errors: &mut Errors, at: &Path, rule: &Value) {
-    for (i, pattern) in limited(errors, at, rule, "onPodConditions")
+    for (i, pattern) in list_with_max_length(errors, at, rule, "onPodConditions")
         .iter()
         .enumerate()
     {
@@ -103,9 +105,13 @@ pub(super) fn validate_success_policy(errors: &mut Errors, at: &Path, spec: &Val
         return;
     };
     if !is_indexed(spec) {
-        return errors.push(Error::invalid(at, policy.clone(), NEEDS_INDEXES));
+        return errors.push(Error::invalid(
+            at,
+            policy.clone(),
+            NEEDS_INDEXED_MODE_MESSAGE,
+        ));
     }
-    let rules = limited(errors, at, policy, "rules");
+    let rules = list_with_max_length(errors, at, policy, "rules");
     if rules.is_empty() {
         let why = "at least one rules must be specified when the successPolicy is specified";
         errors.push(Error::required(&at.child("rules"), why));

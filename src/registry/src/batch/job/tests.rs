@@ -1,7 +1,7 @@
 //! Unit tests of the API server's defaults, validation and table row of Jobs.
 
 use super::*;
-use crate::testing::{cx, defaulted, fields};
+use crate::testing::{cx, defaulted, error_paths};
 
 fn job(spec: Value) -> Value {
     let mut o = json!({"metadata": {"name": "j", "uid": "u"}, "spec": {"template": {"metadata": {"labels": {"app": "x"}},
@@ -24,7 +24,7 @@ fn minimal_jobs_run_one_pod_once() {
     );
     assert_eq!(
         o["spec"]["selector"],
-        json!({"matchLabels": {CONTROLLER_UID: "u"}})
+        json!({"matchLabels": {CONTROLLER_UID_LABEL: "u"}})
     );
     assert_eq!(o["spec"]["template"]["metadata"]["labels"]["job-name"], "j");
     assert!(Job.validate(&cx(), &o).is_empty());
@@ -40,7 +40,7 @@ fn minimal_jobs_run_one_pod_once() {
 
 #[test]
 fn invalid_fields_are_reported() {
-    let error_fields = |spec: Value| fields(&Job.validate(&cx(), &job(spec)));
+    let error_fields = |spec: Value| error_paths(&Job.validate(&cx(), &job(spec)));
     assert_eq!(
         error_fields(json!({"parallelism": -1})),
         ["spec.parallelism"]
@@ -65,7 +65,7 @@ fn invalid_fields_are_reported() {
     let mut always = job(json!({}));
     always["spec"]["template"]["spec"]["restartPolicy"] = "Always".into();
     assert_eq!(
-        fields(&Job.validate(&cx(), &always)),
+        error_paths(&Job.validate(&cx(), &always)),
         ["spec.template.spec.restartPolicy"]
     );
 }
@@ -122,7 +122,7 @@ fn policies_that_cannot_take_effect_are_refused() {
         (replaced_early, "podReplacementPolicy"),
     ] {
         assert_eq!(
-            fields(&Job.validate(&cx(), &job(spec))),
+            error_paths(&Job.validate(&cx(), &job(spec))),
             [format!("spec.{field}")]
         );
     }
@@ -131,7 +131,7 @@ fn policies_that_cannot_take_effect_are_refused() {
 }
 
 #[test]
-fn a_suspended_job_without_pods_can_get_other_nodes_and_resources() {
+fn a_suspended_job_without_pods_can_change_its_node_selector_and_resources() {
     let error_fields = |status: Value, image: &str| {
         let mut old = job(json!({"suspend": true}));
         old["status"] = status;
@@ -140,7 +140,7 @@ fn a_suspended_job_without_pods_can_get_other_nodes_and_resources() {
         pod["nodeSelector"] = json!({"a": "b"});
         pod["containers"][0]["resources"] = json!({"requests": {"cpu": "1"}});
         pod["containers"][0]["image"] = image.into();
-        fields(&Job.validate_update(&cx(), &new, &old))
+        error_paths(&Job.validate_update(&cx(), &new, &old))
     };
     let suspended = |active: i64| json!({"startTime": crate::testing::NOW, "active": active, "conditions": [{"type": "Suspended", "status": "True"}]});
     assert_eq!(error_fields(json!({}), "i:1"), [""; 0]);

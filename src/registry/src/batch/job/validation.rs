@@ -8,11 +8,12 @@ use kontiki_api::object::{get, int, is_true, list, text};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{CONTROLLER_UID, JOB_NAME, condition, policies};
-use crate::fields::{get_field, items_mut, remove, semantically_equal};
+use super::{CONTROLLER_UID_LABEL, JOB_NAME_LABEL, policies, true_condition};
+use crate::fields::{get_field, items_mut, remove_field, semantically_equal};
 use crate::pod_spec::{PodTemplateRules, validate_pod_template};
 use crate::validation::{
-    Errors, not_supported, validate_immutable, validate_label_selector, validate_non_negative,
+    Errors, not_supported_unsorted, validate_immutable, validate_label_selector,
+    validate_non_negative,
 };
 use crate::workload::validate_template_labels;
 
@@ -56,11 +57,12 @@ fn validate_selector(errors: &mut Errors, at: &Path, object: &Value, spec: &Valu
     };
     validate_label_selector(errors, &path, selector);
     if !is_true(spec, &["manualSelector"]) {
-        let id = kontiki_api::object::uid(object);
+        let job_uid = kontiki_api::object::uid(object);
         let labels = selector.get("matchLabels").and_then(Value::as_object);
-        let generated =
-            labels.is_some_and(|m| m.len() == 1 && m.get(CONTROLLER_UID).is_some_and(|v| v == id));
-        let name = text(spec, &["template", "metadata", "labels", JOB_NAME]);
+        let generated = labels.is_some_and(|m| {
+            m.len() == 1 && m.get(CONTROLLER_UID_LABEL).is_some_and(|v| v == job_uid)
+        });
+        let name = text(spec, &["template", "metadata", "labels", JOB_NAME_LABEL]);
         if name.is_empty() && !kontiki_api::object::name(object).is_empty() {
             let path = at.child("template").child("metadata").child("labels");
             let labels = get(spec, &["template", "metadata", "labels"])
@@ -109,7 +111,11 @@ pub(crate) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
     }
     let mode = text(spec, &["completionMode"]);
     if !mode.is_empty() && !MODES.contains(&mode) {
-        errors.push(not_supported(&at.child("completionMode"), mode, &MODES));
+        errors.push(not_supported_unsorted(
+            &at.child("completionMode"),
+            mode,
+            &MODES,
+        ));
     }
     if mode == "Indexed" {
         if get_field(spec, "completions").is_none() {
@@ -135,7 +141,7 @@ pub(crate) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
         None => &["Failed", "TerminatingOrFailed"],
     };
     if !replacement.is_empty() && !replacements.contains(&replacement) {
-        errors.push(not_supported(
+        errors.push(not_supported_unsorted(
             &at.child("podReplacementPolicy"),
             replacement,
             replacements,
@@ -171,7 +177,7 @@ fn validate_failure_policy(errors: &mut Errors, at: &Path, spec: &Value) {
     let Some(policy) = get_field(spec, "podFailurePolicy") else {
         return;
     };
-    for (i, rule) in policies::limited(errors, at, policy, "rules")
+    for (i, rule) in policies::list_with_max_length(errors, at, policy, "rules")
         .iter()
         .enumerate()
     {
@@ -287,21 +293,22 @@ pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
 
 /// The template is immutable, except for the metadata, scheduling directives and resources of a suspended Job without pods.
 fn validate_template_update(errors: &mut Errors, at: &Path, new: &Value, old: &Value) {
-    let is_idle = is_true(old, &["spec", "suspend"])
-        && (get(old, &["status", "startTime"]).is_none() || condition(old, "Suspended").is_some())
+    let is_suspended_without_pods = is_true(old, &["spec", "suspend"])
+        && (get(old, &["status", "startTime"]).is_none()
+            || true_condition(old, "Suspended").is_some())
         && int(old, &["status", "active"]).unwrap_or_default() == 0;
-    if !is_idle {
+    if !is_suspended_without_pods {
         let template_of = |job| get(job, &["spec", "template"]);
         return validate_immutable(errors, at, template_of(new), template_of(old));
     }
     let immutable_part = |job: &Value| {
         let mut pod = job["spec"]["template"]["spec"].clone();
         for key in ["nodeSelector", "affinity", "tolerations", "schedulingGates"] {
-            remove(&mut pod, key);
+            remove_field(&mut pod, key);
         }
         for key in ["containers", "initContainers"] {
             for container in items_mut(&mut pod, key) {
-                remove(container, "resources");
+                remove_field(container, "resources");
             }
         }
         pod

@@ -11,13 +11,13 @@ use kontiki_api::object::{int, list, text};
 use kontiki_pki::csr;
 use serde_json::Value;
 
-use crate::validation::{Errors, not_supported};
+use crate::validation::{Errors, not_supported_unsorted};
 
 /// A signer of `v1beta1` that `v1` does not allow.
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 const SIGNER_BYTES_MAX: usize = 571;
 /// The minimum of `expirationSeconds`.
-const LIFE_SECONDS_MIN: i64 = 600;
+const EXPIRATION_SECONDS_MIN: i64 = 600;
 
 const USAGES: [&str; 23] = [
     "any",
@@ -79,7 +79,7 @@ pub(super) fn validate(object: &Value) -> Errors {
         validate_signer_name(&mut errors, &path, signer);
     }
     if let Some(n) = int(object, &["spec", "expirationSeconds"])
-        && n < LIFE_SECONDS_MIN
+        && n < EXPIRATION_SECONDS_MIN
     {
         let why = "may not specify a duration less than 600 seconds (10 minutes)";
         errors.push(Error::invalid(&at.child("expirationSeconds"), n, why));
@@ -94,7 +94,7 @@ fn validate_usages(errors: &mut Errors, at: &Path, usages: &[Value]) {
     for (i, usage) in usages.iter().enumerate() {
         let usage = usage.as_str().unwrap_or_default();
         if !USAGES.contains(&usage) {
-            errors.push(not_supported(&at.index(i), usage, &USAGES));
+            errors.push(not_supported_unsorted(&at.index(i), usage, &USAGES));
         }
     }
     let mut seen = HashSet::new();
@@ -120,19 +120,19 @@ fn validate_signer_name(errors: &mut Errors, at: &Path, signer: &str) {
     if domain.len() > names::DNS_SUBDOMAIN_BYTES_MAX {
         errors.push(Error::too_long(at, names::DNS_SUBDOMAIN_BYTES_MAX));
     }
-    validate_first_label(errors, at, domain, names::dns1123_label);
+    report_first_invalid_label(errors, at, domain, names::dns1123_label);
     if !domain.contains('.') {
         let why = "should be a domain with at least two segments separated by dots";
         errors.push(Error::invalid(at, domain, why));
     }
-    validate_first_label(errors, at, path, names::dns1123_subdomain);
+    report_first_invalid_label(errors, at, path, names::dns1123_subdomain);
     if signer.len() > SIGNER_BYTES_MAX {
         errors.push(Error::too_long(at, SIGNER_BYTES_MAX));
     }
 }
 
 /// Reports the first invalid label only; the errors of the others would be the same.
-fn validate_first_label(
+fn report_first_invalid_label(
     errors: &mut Errors,
     at: &Path,
     part: &str,
@@ -152,7 +152,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     #[test]
     fn signer_names_are_domains_with_a_path() {
@@ -179,7 +179,7 @@ mod tests {
     fn each_field_is_validated() {
         let o = json!({"spec": {"request": "eA==", "usages": ["x", "any", "any"], "signerName": LEGACY_SIGNER, "expirationSeconds": 5}});
         assert_eq!(
-            fields(&validate(&o)),
+            error_paths(&validate(&o)),
             [
                 "spec.request",
                 "spec.usages[0]",
@@ -189,7 +189,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            fields(&validate(&json!({}))),
+            error_paths(&validate(&json!({}))),
             ["spec.request", "spec.usages", "spec.signerName"]
         );
     }

@@ -8,12 +8,12 @@ use kontiki_api::object::{list, text};
 use serde_json::Value;
 
 use crate::fields::{default_text, items_mut, object_mut};
-use crate::validation::{Errors, not_supported};
+use crate::validation::{Errors, not_supported_unsorted};
 
 /// Conditions that only the subresource `approval` may set.
-const DECISIONS: [&str; 2] = ["Approved", "Denied"];
+const APPROVAL_CONDITIONS: [&str; 2] = ["Approved", "Denied"];
 /// Conditions that can only be `True` and cannot be removed.
-const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
+const PERMANENT_CONDITIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
 
 fn conditions_of_type<'a>(conditions: &'a [Value], kind: &str) -> Vec<&'a Value> {
     conditions
@@ -27,7 +27,7 @@ pub(super) fn restore_approval_conditions(new: &mut Value, old_status: &Value) {
     let Some(status) = object_mut(new, "status") else {
         return;
     };
-    for kind in DECISIONS {
+    for kind in APPROVAL_CONDITIONS {
         let old = conditions_of_type(list(old_status, &["conditions"]), kind);
         if conditions_of_type(list(status, &["conditions"]), kind).len() == old.len() {
             let new = items_mut(status, "conditions")
@@ -70,14 +70,14 @@ pub(super) fn validate(new: &Value, old: &Value, is_approval: bool) -> Errors {
     {
         errors.push(Error::invalid(&path, "<certificate data>", why));
     }
-    for kind in FINAL {
+    for kind in PERMANENT_CONDITIONS {
         let (new_count, old_count) = (
             conditions_of_type(conditions, kind).len(),
             conditions_of_type(old_conditions, kind).len(),
         );
         let verb = if new_count < old_count {
             "remove"
-        } else if new_count > old_count && !is_approval && DECISIONS.contains(&kind) {
+        } else if new_count > old_count && !is_approval && APPROVAL_CONDITIONS.contains(&kind) {
             "add"
         } else {
             continue;
@@ -98,7 +98,7 @@ fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[Value]) {
         if kind.is_empty() {
             errors.push(Error::required(&at.child("type"), ""));
         }
-        let allowed: &[&str] = if FINAL.contains(&kind) {
+        let allowed: &[&str] = if PERMANENT_CONDITIONS.contains(&kind) {
             &["True"]
         } else {
             &["False", "True", "Unknown"]
@@ -106,7 +106,7 @@ fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[Value]) {
         if status.is_empty() {
             errors.push(Error::required(&at.child("status"), ""));
         } else if !allowed.contains(&status) {
-            errors.push(not_supported(&at.child("status"), status, allowed));
+            errors.push(not_supported_unsorted(&at.child("status"), status, allowed));
         }
         let earlier = |kind| !conditions_of_type(&conditions[..i], kind).is_empty();
         if (kind == "Approved" && earlier("Denied")) || (kind == "Denied" && earlier("Approved")) {

@@ -14,20 +14,20 @@ const FIELDS: [(&str, &str); 7] = [
 ];
 
 pub(super) fn to_core(event: &mut Map<String, Value>) {
-    for (core, newer) in FIELDS {
-        rename(event, newer, core);
+    for (core, events_group_name) in FIELDS {
+        rename(event, events_group_name, core);
     }
 }
 
 pub(super) fn from_core(event: &mut Map<String, Value>) {
-    for (core, newer) in FIELDS {
-        rename(event, core, newer);
+    for (core, events_group_name) in FIELDS {
+        rename(event, core, events_group_name);
     }
 }
 
 /// Translates a field name in a selector from `events.k8s.io/v1` to `v1`.
-pub(super) fn core_field(newer: &str) -> String {
-    match newer {
+pub(super) fn to_core_selector_field(events_group_name: &str) -> String {
+    match events_group_name {
         "reportingController" => "source".into(),
         f => match f.strip_prefix("regarding.") {
             Some(rest) => format!("involvedObject.{rest}"),

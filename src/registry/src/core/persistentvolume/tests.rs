@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::core::persistentvolumeclaim::PersistentVolumeClaim;
-use crate::testing::{cx, defaulted, fields};
+use crate::testing::{cx, defaulted, error_paths};
 
 fn volume() -> Value {
     defaulted(
@@ -18,7 +18,7 @@ fn volumes_need_one_source_and_a_capacity() {
     o["spec"]["csi"] = json!({"driver": "d", "volumeHandle": "h"});
     o["spec"]["capacity"] = json!({});
     assert_eq!(
-        fields(&PersistentVolume.validate(&cx(), &o)),
+        error_paths(&PersistentVolume.validate(&cx(), &o)),
         ["spec.capacity", "spec.capacity", "spec.csi"]
     );
 }
@@ -43,7 +43,7 @@ fn the_source_is_immutable() {
     let (old, mut new) = (volume(), volume());
     new["spec"]["hostPath"]["path"] = "/y".into();
     assert_eq!(
-        fields(&PersistentVolume.validate_update(&cx(), &new, &old)),
+        error_paths(&PersistentVolume.validate_update(&cx(), &new, &old)),
         ["spec.persistentvolumesource"]
     );
 }
@@ -56,27 +56,35 @@ fn a_local_path_has_no_backsteps() {
         &Path::new("spec"),
         &json!({"local": {"path": "/mnt/../etc"}}),
     );
-    assert_eq!(fields(&errors), ["spec.local.path"]);
+    assert_eq!(error_paths(&errors), ["spec.local.path"]);
 }
 
 #[test]
 fn a_node_affinity_can_only_be_added_or_moved_to_ga_labels() {
     let (beta, ga) = ("beta.kubernetes.io/os", "kubernetes.io/os");
-    let on = |key: &str, value: &str| {
+    let with_affinity = |key: &str, value: &str| {
         let mut object = volume();
         let term = json!({"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]});
         object["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
         object
     };
     for (old, new, expected) in [
-        (volume(), on(ga, "a"), &[][..]),
-        (on(ga, "a"), on(ga, "a"), &[]),
-        (on(beta, "a"), on(ga, "a"), &[]),
-        (on(ga, "a"), on(beta, "a"), &["nodeAffinity"]),
-        (on(beta, "a"), on(ga, "b"), &["nodeAffinity"]),
-        (on(ga, "a"), volume(), &["nodeAffinity"]),
+        (volume(), with_affinity(ga, "a"), &[][..]),
+        (with_affinity(ga, "a"), with_affinity(ga, "a"), &[]),
+        (with_affinity(beta, "a"), with_affinity(ga, "a"), &[]),
+        (
+            with_affinity(ga, "a"),
+            with_affinity(beta, "a"),
+            &["nodeAffinity"],
+        ),
+        (
+            with_affinity(beta, "a"),
+            with_affinity(ga, "b"),
+            &["nodeAffinity"],
+        ),
+        (with_affinity(ga, "a"), volume(), &["nodeAffinity"]),
     ] {
-        let errors: Vec<String> = fields(&PersistentVolume.validate_update(&cx(), &new, &old));
+        let errors: Vec<String> = error_paths(&PersistentVolume.validate_update(&cx(), &new, &old));
         let errors: Vec<&str> = errors.iter().map(String::as_str).collect();
         assert_eq!(errors, expected, "{old} to {new}");
     }
@@ -93,7 +101,7 @@ fn an_expansion_secret_and_an_attributes_class_can_be_added_but_not_removed() {
     assert!(errors.is_empty());
     update::validate(&mut errors, &without, &with);
     assert_eq!(
-        fields(&errors),
+        error_paths(&errors),
         [
             "spec.persistentvolumesource",
             "spec.volumeAttributesClassName"

@@ -4,8 +4,8 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{list, text};
 use serde_json::Value;
 
-use super::SOURCES;
-use crate::fields::{get_field, object_mut, remove, semantically_equal};
+use super::VOLUME_SOURCES;
+use crate::fields::{get_field, object_mut, remove_field, semantically_equal};
 use crate::validation::{Errors, validate_immutable};
 
 const EXPAND_SECRET: &str = "controllerExpandSecretRef";
@@ -64,9 +64,9 @@ fn has_source_changed(spec: &Value, old: &Value) -> bool {
     if get_field(&old["csi"], EXPAND_SECRET).is_none()
         && let Some(csi) = object_mut(&mut spec, "csi")
     {
-        remove(csi, EXPAND_SECRET);
+        remove_field(csi, EXPAND_SECRET);
     }
-    SOURCES.iter().any(|key| {
+    VOLUME_SOURCES.iter().any(|key| {
         !semantically_equal(spec.get(key), old.get(key))
             || spec.get(key).is_some() != old.get(key).is_some()
     })

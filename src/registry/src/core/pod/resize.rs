@@ -10,8 +10,8 @@ use crate::validation::Errors;
 
 /// The resources that can be resized.
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
-const PARTS: [&str; 2] = ["requests", "limits"];
-const ONLY: &str = "only cpu and memory resources are mutable";
+const REQUESTS_AND_LIMITS: [&str; 2] = ["requests", "limits"];
+const ONLY_CPU_AND_MEMORY_MESSAGE: &str = "only cpu and memory resources are mutable";
 
 /// The errors of a resize.
 pub(super) fn validate(new: &Value, old: &Value) -> Errors {
@@ -63,8 +63,11 @@ fn validate_pod_resources(errors: &mut Errors, at: &Path, new: &Value, old: &Val
         (Some(resources), previous) => {
             let previous = previous.unwrap_or(&none);
             validate_not_removed(errors, &at, resources, previous, "pod-level resource");
-            if fixed_resources(resources) != fixed_resources(previous) {
-                errors.push(Error::forbidden(&at, format!("{ONLY} at pod-level")));
+            if non_resizable_resources(resources) != non_resizable_resources(previous) {
+                errors.push(Error::forbidden(
+                    &at,
+                    format!("{ONLY_CPU_AND_MEMORY_MESSAGE} at pod-level"),
+                ));
             }
         }
         (None, None) => {}
@@ -88,10 +91,10 @@ fn validate_container_resources(
         previous,
         "resource",
     );
-    if fixed_resources(resources) != fixed_resources(previous)
+    if non_resizable_resources(resources) != non_resizable_resources(previous)
         || list(new, &["resizePolicy"]) != list(old, &["resizePolicy"])
     {
-        errors.push(Error::forbidden(at, ONLY));
+        errors.push(Error::forbidden(at, ONLY_CPU_AND_MEMORY_MESSAGE));
     }
     let restarts = |p: &Value| text(p, &["restartPolicy"]) == "RestartContainer";
     if is_init
@@ -110,7 +113,7 @@ fn resource_map<'a>(resources: &'a Value, part: &str) -> Option<&'a Map<String, 
 
 /// Requests and limits can change, but not be removed.
 fn validate_not_removed(errors: &mut Errors, at: &Path, new: &Value, old: &Value, noun: &str) {
-    for part in PARTS {
+    for part in REQUESTS_AND_LIMITS {
         let amounts = resource_map(new, part);
         let kept = |name: &String| amounts.is_some_and(|m| m.contains_key(name));
         if !resource_map(old, part)
@@ -125,8 +128,8 @@ fn validate_not_removed(errors: &mut Errors, at: &Path, new: &Value, old: &Value
 }
 
 /// The resources that cannot be resized, and the claims.
-fn fixed_resources(resources: &Value) -> (Vec<(&str, &String, &Value)>, &[Value]) {
-    let all = PARTS.iter().flat_map(|part| {
+fn non_resizable_resources(resources: &Value) -> (Vec<(&str, &String, &Value)>, &[Value]) {
+    let all = REQUESTS_AND_LIMITS.iter().flat_map(|part| {
         resource_map(resources, part)
             .into_iter()
             .flatten()
@@ -154,7 +157,7 @@ mod tests {
         p
     }
 
-    fn change(from: Value, to: Value) -> Vec<String> {
+    fn resize_errors(from: Value, to: Value) -> Vec<String> {
         let errors = validate(&pod(to), &pod(from));
         errors.iter().map(ToString::to_string).collect()
     }
@@ -165,8 +168,8 @@ mod tests {
         let mut large = small.clone();
         large["requests"]["cpu"] = "2".into();
         large["limits"]["cpu"] = "2".into();
-        assert_eq!(change(small.clone(), large.clone()), [""; 0]);
-        let removed = change(large, small.clone());
+        assert_eq!(resize_errors(small.clone(), large.clone()), [""; 0]);
+        let removed = resize_errors(large, small.clone());
         assert_eq!(
             removed,
             ["spec.containers[0].resources.limits: Forbidden: resource limits cannot be removed"]
@@ -175,12 +178,12 @@ mod tests {
         other["requests"]["x.io/gpu"] = "2".into();
         other["limits"]["x.io/gpu"] = "2".into();
         let mutable = "spec.containers[0]: Forbidden: only cpu and memory resources are mutable";
-        assert_eq!(change(small, other), [mutable]);
+        assert_eq!(resize_errors(small, other), [mutable]);
     }
 
     #[test]
     fn the_qos_class_cannot_change() {
-        let errors = change(json!({}), json!({"requests": {"cpu": "1"}}));
+        let errors = resize_errors(json!({}), json!({"requests": {"cpu": "1"}}));
         assert!(
             errors[0].contains("Pod QOS Class may not change"),
             "{errors:?}"

@@ -5,36 +5,38 @@ use jiff::Timestamp;
 use kontiki_api::object::{get, int, list, name, text};
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, age, human_duration, or_none, string, wide};
+use crate::printers::{
+    AGE, Column, NAME, age, human_duration, string_column, text_or_none, wide_column,
+};
 
 pub(super) static COLUMNS: [Column; 9] = [
     NAME,
-    string(
+    string_column(
         "Ready",
         "The aggregate readiness state of this pod for accepting traffic.",
     ),
-    string(
+    string_column(
         "Status",
         "The aggregate status of the containers in this pod.",
     ),
-    string(
+    string_column(
         "Restarts",
         "The number of times the containers in this pod have been restarted and when the last container in this pod has restarted.",
     ),
     AGE,
-    wide(
+    wide_column(
         "IP",
         "podIP address allocated to the pod. Routable at least within the cluster. Empty if not yet allocated.",
     ),
-    wide(
+    wide_column(
         "Node",
         "NodeName indicates in which node this pod is scheduled. If empty, this pod is a candidate for scheduling by the scheduler defined in schedulerName. Once this field is set, the kubelet for this node becomes responsible for the lifecycle of this pod. This field should not be used to express a desire for the pod to be scheduled on a specific node. https://kubernetes.io/docs/concepts/scheduling-eviction/assign-pod-node/#nodename",
     ),
-    wide(
+    wide_column(
         "Nominated Node",
         "nominatedNodeName is set only when this pod preempts other pods on the node, but it cannot be scheduled right away as preemption victims receive their graceful termination periods. This field does not guarantee that the pod will be scheduled on this node. Scheduler may decide to place the pod elsewhere if other nodes become available sooner. Scheduler may also decide to give the resources on this node to a higher priority pod that is created after preemption. As a result, this field may be different than PodSpec.nodeName when the pod is scheduled.",
     ),
-    wide(
+    wide_column(
         "Readiness Gates",
         "If specified, all readiness gates will be evaluated for pod readiness. A pod is ready when all its containers are ready AND all conditions specified in the readiness gates have status equal to \"True\" More info: https://git.k8s.io/enhancements/keps/sig-network/580-pod-readiness-gates",
     ),
@@ -83,10 +85,10 @@ pub(super) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
         pod_summary.reason.into(),
         restarts.into(),
         age(pod, now),
-        or_none(text(pod, &["status", "podIP"])),
-        or_none(text(pod, &["spec", "nodeName"])),
-        or_none(text(pod, &["status", "nominatedNodeName"])),
-        gates(pod),
+        text_or_none(text(pod, &["status", "podIP"])),
+        text_or_none(text(pod, &["spec", "nodeName"])),
+        text_or_none(text(pod, &["status", "nominatedNodeName"])),
+        readiness_gates_cell(pod),
     ]
 }
 
@@ -101,18 +103,18 @@ fn condition<'a>(pod: &'a Value, kind: &str) -> Option<&'a Value> {
 }
 
 /// Whether the pod's condition of this type has the status `True`.
-fn is_true(pod: &Value, kind: &str) -> bool {
+fn is_condition_true(pod: &Value, kind: &str) -> bool {
     condition(pod, kind).is_some_and(|c| text(c, &["status"]) == "True")
 }
 
-fn gates(pod: &Value) -> Value {
+fn readiness_gates_cell(pod: &Value) -> Value {
     let readiness_gates = list(pod, &["spec", "readinessGates"]);
     if readiness_gates.is_empty() {
         return "<none>".into();
     }
     let met = readiness_gates
         .iter()
-        .filter(|g| is_true(pod, text(g, &["conditionType"])))
+        .filter(|g| is_condition_true(pod, text(g, &["conditionType"])))
         .count();
     format!("{met}/{}", readiness_gates.len()).into()
 }
@@ -144,9 +146,9 @@ fn summary(pod: &Value, init: &[Value]) -> Summary {
             sidecar_restarts.add(status);
         }
         match init_state(status, i, init.len(), sidecar) {
-            Init::Done => {}
-            Init::Running { is_ready } => ready += usize::from(is_ready),
-            Init::Waiting(r) => {
+            InitContainerState::Done => {}
+            InitContainerState::Running { is_ready } => ready += usize::from(is_ready),
+            InitContainerState::Waiting(r) => {
                 initializing = Some(r);
                 break;
             }
@@ -156,7 +158,7 @@ fn summary(pod: &Value, init: &[Value]) -> Summary {
     if let Some(r) = initializing {
         reason = r;
     }
-    if !is_initializing || is_true(pod, "Initialized") {
+    if !is_initializing || is_condition_true(pod, "Initialized") {
         total_restarts = sidecar_restarts;
         let mut running = false;
         for status in list(pod, &["status", "containerStatuses"]).iter().rev() {
@@ -174,7 +176,7 @@ fn summary(pod: &Value, init: &[Value]) -> Summary {
         }
         if reason == "Completed" && running {
             // One container has terminated, another still runs.
-            reason = if is_true(pod, "Ready") {
+            reason = if is_condition_true(pod, "Ready") {
                 "Running"
             } else {
                 "NotReady"
@@ -197,24 +199,24 @@ fn summary(pod: &Value, init: &[Value]) -> Summary {
 }
 
 /// The state of an init container, as in `Init:1/2`.
-enum Init {
+enum InitContainerState {
     Done,
     Running { is_ready: bool },
     Waiting(String),
 }
 
-fn init_state(status: &Value, index: usize, total: usize, sidecar: bool) -> Init {
+fn init_state(status: &Value, index: usize, total: usize, sidecar: bool) -> InitContainerState {
     let ended = get(status, &["state", "terminated"]);
     if ended.is_some_and(|t| int(t, &["exitCode"]).unwrap_or_default() == 0) {
-        return Init::Done;
+        return InitContainerState::Done;
     }
     if sidecar && status.get("started") == Some(&Value::Bool(true)) {
-        return Init::Running {
+        return InitContainerState::Running {
             is_ready: status.get("ready") == Some(&Value::Bool(true)),
         };
     }
     let waiting = text(status, &["state", "waiting", "reason"]);
-    Init::Waiting(match ended {
+    InitContainerState::Waiting(match ended {
         Some(t) => format!("Init:{}", exit_reason(t)),
         None if !waiting.is_empty() && waiting != "PodInitializing" => format!("Init:{waiting}"),
         None => format!("Init:{index}/{total}"),
@@ -304,9 +306,9 @@ mod tests {
             json!({"phase": "Pending", "initContainerStatuses": [{"name": "i", "state": {"terminated": {"exitCode": 2, "signal": 9}}}]}),
             ("0/3", "Init:Signal:9", "0"),
         );
-        let side = json!({"name": "s", "started": true, "ready": true, "restartCount": 1, "state": {"running": {}}});
+        let sidecar = json!({"name": "s", "started": true, "ready": true, "restartCount": 1, "state": {"running": {}}});
         assert_cells(
-            json!({"phase": "Running", "initContainerStatuses": [done, side]}),
+            json!({"phase": "Running", "initContainerStatuses": [done, sidecar]}),
             ("1/3", "Running", "1"),
         );
     }

@@ -13,7 +13,7 @@ use crate::fields::{items_mut, semantically_equal};
 use crate::pod_spec::{validate_annotation_changes, validate_pod_spec};
 use crate::validation::{Errors, add_invalid, validate_ip};
 
-const MAY_CHANGE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
+const MUTABLE_FIELDS_MESSAGE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
 /// The lines of context in a diff.
 const CONTEXT_LINES: usize = 3;
@@ -54,7 +54,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
         }
     }
     if !gates.is_empty() {
-        validate_narrowing(&mut errors, &at, spec, old_spec);
+        validate_node_constraints_only_added(&mut errors, &at, spec, old_spec);
     }
     let (old_immutable, new_immutable) = (
         without_mutable_fields(old_spec, old_spec),
@@ -63,7 +63,10 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     if old_immutable != new_immutable {
         errors.push(Error::forbidden(
             &at,
-            format!("{MAY_CHANGE}\n{}", diff(&old_immutable, &new_immutable)),
+            format!(
+                "{MUTABLE_FIELDS_MESSAGE}\n{}",
+                diff(&old_immutable, &new_immutable)
+            ),
         ));
     }
     errors
@@ -106,7 +109,7 @@ fn without_mutable_fields(spec: &Value, old_spec: &Value) -> Value {
         remove_fields(&mut immutable, &["terminationGracePeriodSeconds"]);
     }
     if !list(old_spec, &["schedulingGates"]).is_empty() {
-        // `validate_narrowing` checks these.
+        // `validate_node_constraints_only_added` checks these.
         remove_fields(&mut immutable, &["nodeSelector"]);
         if let Some(affinity) = immutable.get_mut("affinity") {
             remove_fields(affinity, &["nodeAffinity"]);
@@ -119,7 +122,12 @@ fn without_mutable_fields(spec: &Value, old_spec: &Value) -> Value {
 }
 
 /// While a pod has scheduling gates, its node selector and required node affinity can change, but only so that fewer nodes match.
-fn validate_narrowing(errors: &mut Errors, at: &Path, spec: &Value, old_spec: &Value) {
+fn validate_node_constraints_only_added(
+    errors: &mut Errors,
+    at: &Path,
+    spec: &Value,
+    old_spec: &Value,
+) {
     let selector = &spec["nodeSelector"];
     let mut old_labels = old_spec["nodeSelector"].as_object().into_iter().flatten();
     if old_labels.any(|(key, value)| selector.get(key) != Some(value)) {
@@ -370,7 +378,7 @@ mod tests {
 
     use super::*;
     use crate::pod_spec::default_pod_spec;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     fn pod() -> Value {
         let mut p = json!({"spec": {"containers": [{"name": "c", "image": "i"}],
@@ -379,11 +387,11 @@ mod tests {
         p
     }
 
-    fn change(path: &str, value: Value) -> Vec<String> {
+    fn errors_after_change(path: &str, value: Value) -> Vec<String> {
         let (old, mut new) = (pod(), pod());
         let (parent, key) = path.rsplit_once('/').expect("a path");
         new.pointer_mut(parent).expect("a parent")[key] = value;
-        fields(&validate(&new, &old))
+        error_paths(&validate(&new, &old))
     }
 
     #[test]
@@ -448,19 +456,22 @@ mod tests {
             )
             .is_empty()
         );
-        assert!(change("/spec/activeDeadlineSeconds", 5.into()).is_empty());
+        assert!(errors_after_change("/spec/activeDeadlineSeconds", 5.into()).is_empty());
         assert_eq!(
-            change("/spec/activeDeadlineSeconds", 50.into()),
+            errors_after_change("/spec/activeDeadlineSeconds", 50.into()),
             ["spec.activeDeadlineSeconds"]
         );
-        assert_eq!(change("/spec/tolerations", json!([])), ["spec.tolerations"]);
-        assert_eq!(change("/spec/nodeName", "n".into()), ["spec"]);
         assert_eq!(
-            change("/spec/schedulingGates", json!([{"name": "g"}])),
+            errors_after_change("/spec/tolerations", json!([])),
+            ["spec.tolerations"]
+        );
+        assert_eq!(errors_after_change("/spec/nodeName", "n".into()), ["spec"]);
+        assert_eq!(
+            errors_after_change("/spec/schedulingGates", json!([{"name": "g"}])),
             ["spec.schedulingGates[0].name"]
         );
         assert_eq!(
-            change("/spec/containers", json!([])),
+            errors_after_change("/spec/containers", json!([])),
             ["spec.containers", "spec.containers"]
         );
     }

@@ -9,19 +9,19 @@ use crate::pod_spec::resources::is_standard_resource;
 use crate::validation::Errors;
 
 /// Scopes that take no values: an object either matches them or not.
-const PLAIN: [&str; 5] = [
+const SCOPES_WITHOUT_VALUES: [&str; 5] = [
     "Terminating",
     "NotTerminating",
     "BestEffort",
     "NotBestEffort",
     "CrossNamespacePodAffinity",
 ];
-const OPPOSITES: [(&str, &str); 2] = [
+const CONFLICTING_SCOPES: [(&str, &str); 2] = [
     ("BestEffort", "NotBestEffort"),
     ("Terminating", "NotTerminating"),
 ];
 /// The resources that the scopes for pods can limit.
-const PODS: [&str; 7] = [
+const POD_RESOURCES: [&str; 7] = [
     "pods",
     "cpu",
     "memory",
@@ -31,18 +31,19 @@ const PODS: [&str; 7] = [
     "requests.memory",
 ];
 /// The resources that the scope `VolumeAttributesClass` can limit.
-const CLAIMS: [&str; 2] = ["persistentvolumeclaims", "requests.storage"];
+const PVC_RESOURCES: [&str; 2] = ["persistentvolumeclaims", "requests.storage"];
 
-fn is_known(scope: &str) -> bool {
-    PLAIN.contains(&scope) || matches!(scope, "PriorityClass" | "VolumeAttributesClass")
+fn is_known_scope(scope: &str) -> bool {
+    SCOPES_WITHOUT_VALUES.contains(&scope)
+        || matches!(scope, "PriorityClass" | "VolumeAttributesClass")
 }
 
 /// Whether a quota can limit this resource for the objects of a scope.
-fn has(scope: &str, resource: &str) -> bool {
+fn scope_supports_resource(scope: &str, resource: &str) -> bool {
     match scope {
         "BestEffort" => resource == "pods",
-        "VolumeAttributesClass" => CLAIMS.contains(&resource),
-        scope if is_known(scope) => PODS.contains(&resource),
+        "VolumeAttributesClass" => PVC_RESOURCES.contains(&resource),
+        scope if is_known_scope(scope) => POD_RESOURCES.contains(&resource),
         _ => true,
     }
 }
@@ -56,10 +57,12 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, spec: &Value) {
     let path = at.child("scopes");
     let invalid = |why: &str| Error::invalid(&path, scopes.to_vec(), why);
     for scope in scopes.iter().map(|s| s.as_str().unwrap_or_default()) {
-        if !is_known(scope) {
+        if !is_known_scope(scope) {
             errors.push(invalid("unsupported scope"));
         }
-        let unsupported = limited.iter().filter(|name| !has(scope, name));
+        let unsupported = limited
+            .iter()
+            .filter(|name| !scope_supports_resource(scope, name));
         errors.extend(unsupported.map(|_| invalid("unsupported scope applied to resource")));
     }
     errors.extend(conflicts(scopes.iter().filter_map(Value::as_str)).map(&invalid));
@@ -70,14 +73,16 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, spec: &Value) {
     let expressions = list(selector, &["matchExpressions"]);
     for expression in expressions {
         let scope = text(expression, &["scopeName"]);
-        if !is_known(scope) {
+        if !is_known_scope(scope) {
             errors.push(Error::invalid(
                 &at.child("scopeName"),
                 scope,
                 "unsupported scope",
             ));
         }
-        let unsupported = limited.iter().filter(|name| !has(scope, name));
+        let unsupported = limited
+            .iter()
+            .filter(|name| !scope_supports_resource(scope, name));
         let why = "unsupported scope applied to resource";
         errors.extend(unsupported.map(|_| Error::invalid(&at, selector.clone(), why)));
         validate_operator(errors, &at, expression);
@@ -90,7 +95,10 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, spec: &Value) {
 fn conflicts<'a>(scopes: impl Iterator<Item = &'a str>) -> impl Iterator<Item = &'static str> {
     let scopes: Vec<&str> = scopes.collect();
     let has_both = |(a, b): &(&str, &str)| scopes.contains(a) && scopes.contains(b);
-    let n = OPPOSITES.iter().filter(|pair| has_both(pair)).count();
+    let n = CONFLICTING_SCOPES
+        .iter()
+        .filter(|pair| has_both(pair))
+        .count();
     std::iter::repeat_n("conflicting scopes", n)
 }
 
@@ -98,7 +106,7 @@ fn validate_operator(errors: &mut Errors, at: &Path, expression: &Value) {
     let scope = text(expression, &["scopeName"]);
     let operator = text(expression, &["operator"]);
     let values = list(expression, &["values"]);
-    if PLAIN.contains(&scope) && operator != "Exists" {
+    if SCOPES_WITHOUT_VALUES.contains(&scope) && operator != "Exists" {
         errors.push(Error::invalid(
             &at.child("operator"),
             operator,
@@ -130,7 +138,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     #[test]
     fn scopes_fit_the_resources_and_their_operators() {
@@ -141,7 +149,7 @@ mod tests {
             let mut errors = Errors::new();
             validate(&mut errors, &Path::new("spec"), &spec);
             let start = "spec.scopeSelector.matchExpressions";
-            let found = fields(&errors)
+            let found = error_paths(&errors)
                 .into_iter()
                 .map(|f| f.trim_start_matches(start).to_owned());
             found.collect::<Vec<String>>()

@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 use super::ip_families::{self, ServiceRanges};
 use super::node_ports::{self, needs_health_check_port, needs_node_ports};
 use super::{is_externally_accessible, is_headless, is_load_balancer, needs_cluster_ip};
-use crate::fields::{object_mut, remove, restore, semantically_equal};
+use crate::fields::{object_mut, remove_field, restore_field, semantically_equal};
 use crate::strategy::Context;
 use crate::validation::Errors;
 
 /// The addresses and ports of other Services.
-struct Allocated {
+struct AllocatedIpsAndPorts {
     ips: HashSet<IpAddr>,
     ports: HashSet<i64>,
 }
@@ -37,7 +37,7 @@ pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>
     if !needs_cluster_ip(spec) {
         return errors;
     }
-    let ServiceRanges { families, ranges } = ServiceRanges::read(cx);
+    let ServiceRanges { families, ranges } = ServiceRanges::from_service_cidrs(cx);
     ip_families::assign(&mut errors, families, spec, old.and_then(|o| o.get("spec")));
     if !errors.is_empty() {
         return errors;
@@ -47,20 +47,20 @@ pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>
     if is_allocated {
         return errors;
     }
-    let mut taken = Allocated {
+    let mut allocated = AllocatedIpsAndPorts {
         ips: HashSet::new(),
         ports: HashSet::new(),
     };
-    cx.objects.each("", "services", &mut |s| {
+    cx.objects.for_each("", "services", &mut |s| {
         if name(s) != name_and_namespace.0 || namespace(s) != name_and_namespace.1 {
-            taken.add(s);
+            allocated.add(s);
         }
     });
     let old_ips = old.map_or(&[][..], |o| list(o, &["spec", "clusterIPs"]));
-    allocate_cluster_ips(cx, &mut errors, spec, &ranges, &taken, old_ips);
+    allocate_cluster_ips(cx, &mut errors, spec, &ranges, &allocated, old_ips);
     if errors.is_empty() {
         let old_spec = old.and_then(|o| o.get("spec"));
-        errors = node_ports::allocate(cx, spec, old_spec, taken.ports);
+        errors = node_ports::allocate(cx, spec, old_spec, allocated.ports);
     }
     errors
 }
@@ -72,10 +72,11 @@ fn namespace_of<'a>(cx: &'a Context<'_>, object: &'a Value) -> &'a str {
     }
 }
 
-impl Allocated {
+impl AllocatedIpsAndPorts {
     fn add(&mut self, service: &Value) {
         self.ips.extend(ips_of(service));
-        self.ports.extend(node_ports::held(&service["spec"]));
+        self.ports
+            .extend(node_ports::all_node_ports(&service["spec"]));
     }
 }
 
@@ -88,7 +89,7 @@ fn ips_of(service: &Value) -> impl Iterator<Item = IpAddr> {
 pub(super) fn allocation_keys(service: &Value) -> Vec<String> {
     let ips = ips_of(service).map(|ip| format!("ip/{ip}"));
     // One key covers a port in all protocols. It has `TCP` in its name so that the keys in existing stores stay valid.
-    let ports = node_ports::held(&service["spec"]).map(|n| format!("port/TCP/{n}"));
+    let ports = node_ports::all_node_ports(&service["spec"]).map(|n| format!("port/TCP/{n}"));
     ips.chain(ports).collect()
 }
 
@@ -115,7 +116,7 @@ fn allocate_cluster_ips(
     errors: &mut Errors,
     spec: &mut Value,
     ranges: &[IpNet],
-    taken: &Allocated,
+    allocated: &AllocatedIpsAndPorts,
     old_ips: &[Value],
 ) {
     if is_headless(spec) {
@@ -126,7 +127,7 @@ fn allocate_cluster_ips(
             let (group, name) = ("networking.k8s.io", ip.to_string());
             cx.objects.get(group, "ipaddresses", "", &name)
         };
-        !taken.ips.contains(&ip) && !object().is_some_and(|o| reserves_address(&o))
+        !allocated.ips.contains(&ip) && !object().is_some_and(|o| reserves_address(&o))
     };
     let requested = list(spec, &["clusterIPs"]).to_vec();
     let refuse = |why: String| {
@@ -172,7 +173,10 @@ fn allocate_cluster_ips(
 /// Finds a free address, searching upwards from a random start. The first addresses of the range are left for clients that request a
 /// specific address.
 fn find_free_ip(range: &IpNet, is_free: &dyn Fn(IpAddr) -> bool) -> Option<IpAddr> {
-    let (first, last) = (ip::number(range.network()), ip::number(range.broadcast()));
+    let (first, last) = (
+        ip::to_integer(range.network()),
+        ip::to_integer(range.broadcast()),
+    );
     let (low, high) = (first.checked_add(1)?, last.checked_sub(1)?);
     if low > high {
         return None;
@@ -183,7 +187,7 @@ fn find_free_ip(range: &IpNet, is_free: &dyn Fn(IpAddr) -> bool) -> Option<IpAdd
     let from = rand::rng().random_range(start..=high);
     let numbers = (from..=high).chain(start..from).chain(low..start);
     numbers
-        .map(|n| range.family().address(n))
+        .map(|n| range.family().address_from_integer(n))
         .find(|ip| is_free(*ip))
 }
 
@@ -213,11 +217,11 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
             && !has_field(spec)
             && semantically_equal(spec.get(key), old_spec.get(key))
         {
-            remove(spec, key);
+            remove_field(spec, key);
         }
     }
     if needs_cluster_ip(spec) {
-        restore_address(spec, old_spec);
+        restore_cluster_ips(spec, old_spec);
     }
     if needs_node_ports(spec) && needs_node_ports(old_spec) {
         node_ports::restore(spec, old_spec);
@@ -226,7 +230,7 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
     }
     if needs_health_check_port(spec) && int(spec, &["healthCheckNodePort"]).unwrap_or_default() == 0
     {
-        restore(spec, old_spec, "healthCheckNodePort");
+        restore_field(spec, old_spec, "healthCheckNodePort");
     }
     if !is_load_balancer(spec) {
         map_mut(new, &["status"]).insert("loadBalancer".into(), json!({}));
@@ -234,7 +238,7 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
 }
 
 /// Keeps the old cluster IP if the request has none. If only `clusterIP` is set, `clusterIPs` follows it.
-fn restore_address(spec: &mut Value, old_spec: &Value) {
+fn restore_cluster_ips(spec: &mut Value, old_spec: &Value) {
     let ip = text(spec, &["clusterIP"]).to_owned();
     if !needs_cluster_ip(old_spec) {
         if !ip.is_empty() && list(spec, &["clusterIPs"]).is_empty() {
@@ -244,9 +248,9 @@ fn restore_address(spec: &mut Value, old_spec: &Value) {
     }
     let old_ip = text(old_spec, &["clusterIP"]);
     if ip.is_empty() {
-        restore(spec, old_spec, "clusterIP");
+        restore_field(spec, old_spec, "clusterIP");
         if list(spec, &["clusterIPs"]).is_empty() {
-            restore(spec, old_spec, "clusterIPs");
+            restore_field(spec, old_spec, "clusterIPs");
         }
     } else if list(spec, &["clusterIPs"]).is_empty()
         || (ip != old_ip && semantically_equal(spec.get("clusterIPs"), old_spec.get("clusterIPs")))
@@ -260,7 +264,7 @@ fn restore_address(spec: &mut Value, old_spec: &Value) {
     }
     for key in ["ipFamilies", "ipFamilyPolicy"] {
         if semantically_equal(spec.get(key), None) {
-            restore(spec, old_spec, key);
+            restore_field(spec, old_spec, key);
         }
     }
 }
@@ -274,7 +278,7 @@ mod tests {
         let range: IpNet = "10.0.0.0/24".parse().expect("a range");
         for _ in 0..100 {
             let ip = find_free_ip(&range, &|_| true).expect("free");
-            assert!((17..=254).contains(&(ip::number(ip) % 256)), "{ip}");
+            assert!((17..=254).contains(&(ip::to_integer(ip) % 256)), "{ip}");
         }
         assert_eq!(
             find_free_ip(&range, &|ip| ip == IpAddr::from([10, 0, 0, 3])),

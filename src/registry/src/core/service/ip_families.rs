@@ -16,11 +16,12 @@ use crate::validation::Errors;
 
 /// The range of cluster IPs while there is no ServiceCIDR.
 const DEFAULT_RANGE: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 0)), 12);
-const SINGLE: &str = "SingleStack";
-const PREFER: &str = "PreferDualStack";
-const REQUIRE: &str = "RequireDualStack";
+const SINGLE_STACK: &str = "SingleStack";
+const PREFER_DUAL_STACK: &str = "PreferDualStack";
+const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
 /// The lists that have an item for each family, and the name of an item in messages.
-const LISTS: [(&str, &str); 2] = [("clusterIPs", "cluster IP"), ("ipFamilies", "IP family")];
+const PER_FAMILY_FIELDS: [(&str, &str); 2] =
+    [("clusterIPs", "cluster IP"), ("ipFamilies", "IP family")];
 
 /// The ranges of cluster IPs.
 pub(super) struct ServiceRanges {
@@ -31,10 +32,10 @@ pub(super) struct ServiceRanges {
 }
 
 impl ServiceRanges {
-    pub(super) fn read(cx: &Context<'_>) -> ServiceRanges {
+    pub(super) fn from_service_cidrs(cx: &Context<'_>) -> ServiceRanges {
         let mut cidrs: Vec<(String, bool, IpNet)> = Vec::new();
         cx.objects
-            .each("networking.k8s.io", "servicecidrs", &mut |c| {
+            .for_each("networking.k8s.io", "servicecidrs", &mut |c| {
                 let is_deleting = !text(c, &["metadata", "deletionTimestamp"]).is_empty();
                 let nets = list(c, &["spec", "cidrs"]).iter();
                 let nets = nets.filter_map(|s| s.as_str()?.parse().ok());
@@ -66,7 +67,7 @@ pub(super) fn from_spec(spec: &Value) -> Vec<IpFamily> {
 /// Sets `ipFamilyPolicy` and `ipFamilies` of a valid spec in a cluster with these families. `old_spec` is the spec before an update.
 pub(super) fn assign(
     errors: &mut Errors,
-    cluster: DualStack<IpFamily>,
+    cluster_families: DualStack<IpFamily>,
     spec: &mut Value,
     old_spec: Option<&Value>,
 ) {
@@ -76,15 +77,17 @@ pub(super) fn assign(
     };
     // An unrelated update does not add a second family to a `PreferDualStack` Service after the cluster has become dual-stack.
     let keys = ["type", "ipFamilyPolicy", "clusterIPs", "ipFamilies"];
-    if text(spec, &["ipFamilyPolicy"]) == PREFER && keys.iter().all(|key| is_same(spec, key)) {
+    if text(spec, &["ipFamilyPolicy"]) == PREFER_DUAL_STACK
+        && keys.iter().all(|key| is_same(spec, key))
+    {
         return;
     }
     // Headless Services without a selector get no addresses from this server, and may publish addresses of any family.
     let selector = spec.get("selector").and_then(Value::as_object);
     let is_headless_without_selector = is_headless(spec) && selector.is_none_or(Map::is_empty);
     let policy = match text(spec, &["ipFamilyPolicy"]) {
-        "" if is_headless_without_selector => REQUIRE,
-        "" => SINGLE,
+        "" if is_headless_without_selector => REQUIRE_DUAL_STACK,
+        "" => SINGLE_STACK,
         policy => policy,
     }
     .to_owned();
@@ -92,12 +95,12 @@ pub(super) fn assign(
     let at = Path::new("spec");
     let refuse_policy =
         |why: &str| Error::invalid(&at.child("ipFamilyPolicy"), policy.as_str(), why);
-    for (key, item) in LISTS {
+    for (key, item) in PER_FAMILY_FIELDS {
         let (count, old_count) = (
             list(spec, &[key]).len(),
             old_spec.map_or(0, |old_spec| list(old_spec, &[key]).len()),
         );
-        if policy != SINGLE {
+        if policy != SINGLE_STACK {
             if (1..old_count).contains(&count) {
                 errors.push(refuse_policy(&format!(
                     "must be 'SingleStack' to release the secondary {item}"
@@ -123,7 +126,7 @@ pub(super) fn assign(
             .and_then(|ip| ip.parse::<IpAddr>().ok())
             .map(|ip| ip.family())
         {
-            Some(family) if cluster.has(family) => families.push(family),
+            Some(family) if cluster_families.has_family(family) => families.push(family),
             Some(family) => errors.push(Error::invalid(
                 &at.child("clusterIPs").index(i),
                 ips.to_vec(),
@@ -132,9 +135,9 @@ pub(super) fn assign(
             None => {}
         }
     }
-    let is_dual_stack = cluster.secondary().is_some();
+    let is_dual_stack = cluster_families.secondary().is_some();
     if errors.is_empty() && !is_headless_without_selector {
-        if policy == REQUIRE && !is_dual_stack {
+        if policy == REQUIRE_DUAL_STACK && !is_dual_stack {
             errors.push(refuse_policy(
                 "this cluster is not configured for dual-stack services",
             ));
@@ -142,7 +145,7 @@ pub(super) fn assign(
         for (i, family) in families
             .iter()
             .enumerate()
-            .filter(|(_, f)| !cluster.has(**f))
+            .filter(|(_, f)| !cluster_families.has_family(**f))
         {
             errors.push(Error::invalid(
                 &at.child("ipFamilies").index(i),
@@ -154,8 +157,11 @@ pub(super) fn assign(
     if !errors.is_empty() {
         return;
     }
-    let primary = families.first().copied().unwrap_or(cluster.primary());
-    let has_both = policy != SINGLE && (is_dual_stack || is_headless_without_selector);
+    let primary = families
+        .first()
+        .copied()
+        .unwrap_or(cluster_families.primary());
+    let has_both = policy != SINGLE_STACK && (is_dual_stack || is_headless_without_selector);
     let families = DualStack::new(primary, has_both.then_some(primary.other()));
     let names: Value = families.into_iter().map(IpFamily::name).collect();
     map_mut(spec, &[]).insert("ipFamilies".into(), names);
@@ -195,7 +201,7 @@ mod tests {
     use super::super::Service;
     use super::*;
     use crate::strategy::Strategy;
-    use crate::testing::{fields, with};
+    use crate::testing::{cx_with_objects, error_paths};
 
     const V4: &str = "10.96.0.0/12";
     const V6: &str = "fd00::/112";
@@ -224,7 +230,7 @@ mod tests {
 
     fn create(cidrs: &[&str], spec: &Value) -> Result<Value, Vec<String>> {
         let objects = cluster(cidrs);
-        let cx = with(&objects);
+        let cx = cx_with_objects(&objects);
         let base = json!({"metadata": {"name": "s", "namespace": "ns"}, "spec": {"ports": [{"port": 80}]}});
         let mut object = changed(base, spec);
         Service.prepare_for_create(&cx, &mut object);
@@ -233,25 +239,25 @@ mod tests {
         if errors.is_empty() {
             Ok(object)
         } else {
-            Err(fields(&errors))
+            Err(error_paths(&errors))
         }
     }
 
     fn update(old: &Value, change: &Value) -> Result<Value, Vec<String>> {
         let objects = cluster(&[V4, V6]);
-        let cx = with(&objects);
+        let cx = cx_with_objects(&objects);
         let mut new = changed(old.clone(), change);
         Service.prepare_for_update(&cx, &mut new, old);
         let errors = Service.validate_update(&cx, &new, old);
         if errors.is_empty() {
             Ok(new)
         } else {
-            Err(fields(&errors))
+            Err(error_paths(&errors))
         }
     }
 
     /// Returns the families of a Service, after checking that they match its addresses, or else the first invalid field.
-    fn families(result: Result<Value, Vec<String>>) -> String {
+    fn families_or_invalid_field(result: Result<Value, Vec<String>>) -> String {
         let object = match result {
             Ok(object) => object,
             Err(fields) => return fields[0].clone(),
@@ -277,7 +283,7 @@ mod tests {
         let with_ips = |p: &str, ips: &[&str]| json!({"ipFamilyPolicy": p, "clusterIP": ips[0], "clusterIPs": ips});
         for (cidrs, spec, want) in [
             (&[V6][..], json!({}), "IPv6"),
-            (&[V6], policy(PREFER), "IPv6"),
+            (&[V6], policy(PREFER_DUAL_STACK), "IPv6"),
             (&[V6], json!({"clusterIP": "None"}), "IPv6,IPv4"),
             (
                 &[V6],
@@ -285,29 +291,33 @@ mod tests {
                 "spec.clusterIPs[0]",
             ),
             // An additional ServiceCIDR does not add a family to the cluster.
-            (&[V4], policy(REQUIRE), "spec.ipFamilyPolicy"),
+            (&[V4], policy(REQUIRE_DUAL_STACK), "spec.ipFamilyPolicy"),
             (&[V4, V6], json!({}), "IPv4"),
-            (&[V6, V4], policy(REQUIRE), "IPv6,IPv4"),
+            (&[V6, V4], policy(REQUIRE_DUAL_STACK), "IPv6,IPv4"),
             (&[V4, V6], json!({"ipFamilies": ["IPv6"]}), "IPv6"),
             (
                 &[V4, V6],
                 json!({"ipFamilies": ["IPv6", "IPv4"]}),
                 "spec.ipFamilyPolicy",
             ),
-            (&[V4, V6], with_ips(PREFER, &["fd00::7"]), "IPv6,IPv4"),
             (
                 &[V4, V6],
-                with_ips(PREFER, &["10.96.0.7", "fd01::7"]),
+                with_ips(PREFER_DUAL_STACK, &["fd00::7"]),
+                "IPv6,IPv4",
+            ),
+            (
+                &[V4, V6],
+                with_ips(PREFER_DUAL_STACK, &["10.96.0.7", "fd01::7"]),
                 "IPv4,IPv6",
             ),
             (
                 &[V4, V6],
-                with_ips(PREFER, &["10.96.0.7", "fd02::7"]),
+                with_ips(PREFER_DUAL_STACK, &["10.96.0.7", "fd02::7"]),
                 "spec.clusterIPs",
             ),
             (
                 &[V4, V6],
-                with_ips(PREFER, &["10.96.0.7", "10.96.0.8"]),
+                with_ips(PREFER_DUAL_STACK, &["10.96.0.7", "10.96.0.8"]),
                 "spec.clusterIPs",
             ),
             (
@@ -316,14 +326,18 @@ mod tests {
                 "spec.clusterIPs[0]",
             ),
         ] {
-            assert_eq!(families(create(cidrs, &spec)), want, "{cidrs:?} {spec}");
+            assert_eq!(
+                families_or_invalid_field(create(cidrs, &spec)),
+                want,
+                "{cidrs:?} {spec}"
+            );
         }
     }
 
     #[test]
     fn the_second_family_can_be_added_and_released_and_the_first_stays() {
         let single = create(&[V4, V6], &json!({})).expect("valid");
-        let dual = update(&single, &json!({"ipFamilyPolicy": REQUIRE})).expect("valid");
+        let dual = update(&single, &json!({"ipFamilyPolicy": REQUIRE_DUAL_STACK})).expect("valid");
         let first = &single["spec"]["clusterIP"];
         assert_eq!(&dual["spec"]["clusterIP"], first);
         assert_eq!(update(&dual, &json!({})), Ok(dual.clone()));
@@ -331,7 +345,7 @@ mod tests {
             (&dual, json!({}), "IPv4,IPv6"),
             (
                 &single,
-                json!({"ipFamilyPolicy": PREFER, "clusterIPs": [first, "fd00::7"]}),
+                json!({"ipFamilyPolicy": PREFER_DUAL_STACK, "clusterIPs": [first, "fd00::7"]}),
                 "IPv4,IPv6",
             ),
             (
@@ -339,10 +353,10 @@ mod tests {
                 json!({"ipFamilies": ["IPv6"]}),
                 "spec.ipFamilies[0]",
             ),
-            (&dual, json!({"ipFamilyPolicy": SINGLE}), "IPv4"),
+            (&dual, json!({"ipFamilyPolicy": SINGLE_STACK}), "IPv4"),
             (
                 &dual,
-                json!({"ipFamilyPolicy": SINGLE, "clusterIPs": [first]}),
+                json!({"ipFamilyPolicy": SINGLE_STACK, "clusterIPs": [first]}),
                 "IPv4",
             ),
             (&dual, json!({"clusterIPs": [first]}), "spec.ipFamilyPolicy"),
@@ -352,9 +366,16 @@ mod tests {
                 "spec.clusterIPs[1]",
             ),
         ] {
-            assert_eq!(families(update(old, &change)), want, "{change}");
+            assert_eq!(
+                families_or_invalid_field(update(old, &change)),
+                want,
+                "{change}"
+            );
         }
-        let earlier = create(&[V4], &json!({"ipFamilyPolicy": PREFER})).expect("valid");
-        assert_eq!(families(update(&earlier, &json!({}))), "IPv4");
+        let earlier = create(&[V4], &json!({"ipFamilyPolicy": PREFER_DUAL_STACK})).expect("valid");
+        assert_eq!(
+            families_or_invalid_field(update(&earlier, &json!({}))),
+            "IPv4"
+        );
     }
 }

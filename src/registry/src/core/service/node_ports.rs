@@ -8,13 +8,13 @@ use rand::Rng;
 use serde_json::Value;
 
 use super::is_load_balancer;
-use crate::fields::{items_mut, remove};
+use crate::fields::{items_mut, remove_field};
 use crate::strategy::Context;
 use crate::validation::Errors;
 
 /// Dry runs allocate no node ports, and return the numbers after this one instead. These are above the default range (30000-32767), so that
 /// they cannot be mistaken for allocated ports.
-const DRY_RUN_PORT: i64 = 32768;
+const DRY_RUN_PORT_BASE: i64 = 32768;
 
 pub(super) fn needs_node_ports(spec: &Value) -> bool {
     match text(spec, &["type"]) {
@@ -42,7 +42,7 @@ fn traffic_ports(spec: &Value) -> impl Iterator<Item = i64> {
 }
 
 /// All node ports of a spec, including the port for health checks.
-pub(super) fn held(spec: &Value) -> impl Iterator<Item = i64> {
+pub(super) fn all_node_ports(spec: &Value) -> impl Iterator<Item = i64> {
     traffic_ports(spec).chain(health_check_port(spec))
 }
 
@@ -58,23 +58,23 @@ pub(super) fn are_allocated(spec: &Value, old_spec: &Value) -> bool {
         }
 }
 
-/// Allocates the requested and the missing node ports. `taken` has the ports of other Services.
+/// Allocates the requested and the missing node ports. `allocated` has the ports of other Services.
 pub(super) fn allocate(
     cx: &Context<'_>,
     spec: &mut Value,
     old_spec: Option<&Value>,
-    taken: HashSet<i64>,
+    allocated: HashSet<i64>,
 ) -> Errors {
     let mut allocator = Allocator {
         cx,
-        taken,
-        last_dry_run_port: DRY_RUN_PORT,
+        allocated,
+        last_dry_run_port: DRY_RUN_PORT_BASE,
         errors: Errors::new(),
     };
     let port_path = |i| Path::new("spec").child("ports").index(i).child("nodePort");
     let health_path = Path::new("spec").child("healthCheckNodePort");
     let old = old_spec.unwrap_or(&Value::Null);
-    allocator.taken.extend(held(old));
+    allocator.allocated.extend(all_node_ports(old));
 
     // Requested ports come first, so that no random port takes their place.
     let mut own_ports: HashSet<i64> = traffic_ports(old).collect();
@@ -87,12 +87,12 @@ pub(super) fn allocate(
             .entry(int(port, &["port"]))
             .or_insert(requested);
         if own_ports.insert(requested) {
-            allocator.claim(&port_path(i), requested);
+            allocator.allocate_requested(&port_path(i), requested);
         }
     }
     let health = health_check_port(spec);
     if let Some(requested) = health.filter(|_| health != health_check_port(old)) {
-        allocator.claim(&health_path, requested);
+        allocator.allocate_requested(&health_path, requested);
     }
 
     if needs_node_ports(spec) {
@@ -103,7 +103,10 @@ pub(super) fn allocate(
             // In a new Service, all protocols of a port share one node port.
             let number = int(port, &["port"]);
             let shared = by_service_port.get(&number).filter(|_| old_spec.is_none());
-            if let Some(found) = shared.copied().or_else(|| allocator.next(&port_path(i))) {
+            if let Some(found) = shared
+                .copied()
+                .or_else(|| allocator.allocate_random(&port_path(i)))
+            {
                 by_service_port.insert(number, found);
                 map_mut(port, &[]).insert("nodePort".into(), found.into());
             }
@@ -111,7 +114,7 @@ pub(super) fn allocate(
     }
     if health.is_none()
         && needs_health_check_port(spec)
-        && let Some(found) = allocator.next(&health_path)
+        && let Some(found) = allocator.allocate_random(&health_path)
     {
         map_mut(spec, &[]).insert("healthCheckNodePort".into(), found.into());
     }
@@ -121,14 +124,14 @@ pub(super) fn allocate(
 /// Allocates the node ports of one request.
 struct Allocator<'a> {
     cx: &'a Context<'a>,
-    taken: HashSet<i64>,
+    allocated: HashSet<i64>,
     last_dry_run_port: i64,
     errors: Errors,
 }
 
 impl Allocator<'_> {
     /// Allocates a requested port, or records an error.
-    fn claim(&mut self, path: &Path, port: i64) {
+    fn allocate_requested(&mut self, path: &Path, port: i64) {
         let range = self.cx.objects.node_ports();
         if !range.contains(&port) {
             let (from, to) = (range.start(), range.end());
@@ -136,14 +139,14 @@ impl Allocator<'_> {
                 "provided port is not in the valid range. The range of valid ports is {from}-{to}"
             );
             self.errors.push(Error::invalid(path, port, why));
-        } else if !self.taken.insert(port) {
+        } else if !self.allocated.insert(port) {
             let why = "provided port is already allocated";
             self.errors.push(Error::invalid(path, port, why));
         }
     }
 
     /// Allocates a random free port, or records an error.
-    fn next(&mut self, path: &Path) -> Option<i64> {
+    fn allocate_random(&mut self, path: &Path) -> Option<i64> {
         if self.cx.dry_run {
             self.last_dry_run_port += 1;
             return Some(self.last_dry_run_port);
@@ -154,7 +157,7 @@ impl Allocator<'_> {
         let dynamic = (low + ((high - low + 1) / 32).clamp(16, 128)).min(high);
         let from = rand::rng().random_range(dynamic..=high);
         let mut candidates = (from..=high).chain(dynamic..from).chain(low..dynamic);
-        let port = candidates.find(|n| self.taken.insert(*n));
+        let port = candidates.find(|n| self.allocated.insert(*n));
         if port.is_none() {
             let why = "failed to allocate a nodePort: range is full";
             self.errors.push(Error::invalid(path, 0, why));
@@ -185,7 +188,7 @@ pub(super) fn release(spec: &mut Value, old_spec: &Value) {
     let old_ports: HashSet<i64> = traffic_ports(old_spec).collect();
     for port in items_mut(spec, "ports") {
         if node_port(port).is_some_and(|n| old_ports.contains(&n)) {
-            remove(port, "nodePort");
+            remove_field(port, "nodePort");
         }
     }
 }
@@ -196,7 +199,7 @@ mod tests {
 
     use super::super::allocation::allocation_keys;
     use super::*;
-    use crate::testing::{cx, fields};
+    use crate::testing::{cx, error_paths};
 
     /// A spec with ports of the form `(port, protocol, nodePort)`.
     fn spec(ports: &[(i64, &str, i64)]) -> Value {
@@ -207,8 +210,8 @@ mod tests {
     #[test]
     fn a_port_belongs_to_one_service_in_all_protocols() {
         let (tcp, mut udp) = (spec(&[(53, "TCP", 30053)]), spec(&[(53, "UDP", 30053)]));
-        let errors = allocate(&cx(), &mut udp, None, held(&tcp).collect());
-        assert_eq!(fields(&errors), ["spec.ports[0].nodePort"]);
+        let errors = allocate(&cx(), &mut udp, None, all_node_ports(&tcp).collect());
+        assert_eq!(error_paths(&errors), ["spec.ports[0].nodePort"]);
         assert_eq!(
             allocation_keys(&json!({"spec": tcp})),
             allocation_keys(&json!({"spec": udp}))
@@ -220,7 +223,7 @@ mod tests {
         for (first, second) in [(0, 0), (0, 30053), (30053, 0), (30053, 30053)] {
             let mut dns = spec(&[(53, "TCP", first), (53, "UDP", second), (80, "TCP", 0)]);
             assert_eq!(allocate(&cx(), &mut dns, None, HashSet::new()), []);
-            let ports: Vec<i64> = held(&dns).collect();
+            let ports: Vec<i64> = all_node_ports(&dns).collect();
             assert!(ports[0] == ports[1] && ports[1] != ports[2], "{ports:?}");
         }
     }
@@ -230,7 +233,7 @@ mod tests {
         let mut new = spec(&[(80, "TCP", 0), (81, "TCP", 32767)]);
         let taken = (30001..32767).collect();
         assert_eq!(allocate(&cx(), &mut new, None, taken), []);
-        assert_eq!(held(&new).collect::<Vec<_>>(), [30000, 32767]);
+        assert_eq!(all_node_ports(&new).collect::<Vec<_>>(), [30000, 32767]);
     }
 
     #[test]
@@ -249,9 +252,9 @@ mod tests {
         let (old, mut new) = (balancer(30002), balancer(30001));
         assert!(are_allocated(&old, &old) && !are_allocated(&new, &old));
         let updated = allocate(&cx(), &mut new, Some(&old), HashSet::new());
-        assert_eq!(fields(&updated), ["spec.ports[0].nodePort"]);
+        assert_eq!(error_paths(&updated), ["spec.ports[0].nodePort"]);
         let created = allocate(&cx(), &mut new, None, HashSet::new());
-        assert_eq!(fields(&created), ["spec.healthCheckNodePort"]);
+        assert_eq!(error_paths(&created), ["spec.healthCheckNodePort"]);
     }
 
     #[test]

@@ -8,11 +8,13 @@ use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
 use super::node_ports::needs_health_check_port;
-use super::{HEADLESS, ip_families, is_externally_accessible, is_headless, needs_cluster_ip};
+use super::{
+    HEADLESS_CLUSTER_IP, ip_families, is_externally_accessible, is_headless, needs_cluster_ip,
+};
 use crate::fields::{get_field, semantically_equal};
 use crate::validation::{
-    Errors, PORT_RANGE, add_invalid, is_port, port_name_errors, validate_cidr, validate_ip,
-    validate_labels,
+    Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port, port_name_errors, validate_cidr,
+    validate_ip, validate_labels,
 };
 
 const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
@@ -35,13 +37,13 @@ pub(super) fn validate(object: &Value) -> Errors {
     validate_type_fields(&mut errors, &at, spec, kind, headless);
     let mut names = HashSet::new();
     for (i, p) in ports.iter().enumerate() {
-        let is_taken = !names.insert(text(p, &["name"]));
+        let is_duplicate_name = !names.insert(text(p, &["name"]));
         validate_port(
             &mut errors,
             &at.child("ports").index(i),
             p,
             ports.len() > 1,
-            is_taken,
+            is_duplicate_name,
         );
     }
     validate_labels(&mut errors, &at.child("selector"), spec.get("selector"));
@@ -74,7 +76,7 @@ fn validate_type_fields(errors: &mut Errors, at: &Path, spec: &Value, kind: &str
             let why = format!("may not be set to 'None' for {kind} services");
             errors.push(Error::invalid(
                 &at.child("clusterIPs").index(0),
-                HEADLESS,
+                HEADLESS_CLUSTER_IP,
                 why,
             ));
         }
@@ -115,22 +117,32 @@ fn validate_type_fields(errors: &mut Errors, at: &Path, spec: &Value, kind: &str
     }
 }
 
-/// Validates a port. `has_others`: the Service has more ports. `is_taken`: an earlier port has the same name.
-fn validate_port(errors: &mut Errors, at: &Path, port: &Value, has_others: bool, is_taken: bool) {
+/// Validates a port. `needs_name`: the Service has more ports. `is_duplicate_name`: an earlier port has the same name.
+fn validate_port(
+    errors: &mut Errors,
+    at: &Path,
+    port: &Value,
+    needs_name: bool,
+    is_duplicate_name: bool,
+) {
     let name = text(port, &["name"]);
     if name.is_empty() {
-        if has_others {
+        if needs_name {
             errors.push(Error::required(&at.child("name"), ""));
         }
     } else {
         add_invalid(errors, &at.child("name"), name, names::dns1123_label(name));
-        if is_taken {
+        if is_duplicate_name {
             errors.push(Error::duplicate(&at.child("name"), name));
         }
     }
     let number = int(port, &["port"]).unwrap_or_default();
-    if !is_port(number) {
-        errors.push(Error::invalid(&at.child("port"), number, PORT_RANGE));
+    if !is_valid_port(number) {
+        errors.push(Error::invalid(
+            &at.child("port"),
+            number,
+            PORT_RANGE_MESSAGE,
+        ));
     }
     let protocol = text(port, &["protocol"]);
     if protocol.is_empty() {
@@ -146,11 +158,11 @@ fn validate_port(errors: &mut Errors, at: &Path, port: &Value, has_others: bool,
         Some(Value::String(s)) => {
             add_invalid(errors, &at.child("targetPort"), s, port_name_errors(s));
         }
-        Some(Value::Number(n)) if !n.as_i64().is_some_and(is_port) => {
+        Some(Value::Number(n)) if !n.as_i64().is_some_and(is_valid_port) => {
             errors.push(Error::invalid(
                 &at.child("targetPort"),
                 n.as_i64(),
-                PORT_RANGE,
+                PORT_RANGE_MESSAGE,
             ));
         }
         _ => {}
@@ -214,7 +226,7 @@ fn validate_cluster_ips(errors: &mut Errors, at: &Path, spec: &Value, kind: &str
         }
     }
     for (i, address) in ips.iter().filter_map(Value::as_str).enumerate() {
-        if address == HEADLESS {
+        if address == HEADLESS_CLUSTER_IP {
             if ips.len() > 1 {
                 let why = "'None' must be the first and only value";
                 errors.push(Error::invalid(&path.index(i), address, why));

@@ -1,10 +1,10 @@
 //! Unit tests of the API server's validation and table row of Ingresses.
 
 use super::*;
-use crate::testing::{cx, fields};
+use crate::testing::{cx, error_paths};
 
 fn error_fields(rule: Value) -> Vec<String> {
-    fields(&Ingress.validate(&cx(), &json!({"spec": {"rules": [rule]}})))
+    error_paths(&Ingress.validate(&cx(), &json!({"spec": {"rules": [rule]}})))
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn rules_are_validated() {
     assert_eq!(error_fields(json!({"host": "A_b"})), ["spec.rules[0].host"]);
     assert!(error_fields(json!({"host": "*.example.com"})).is_empty());
     assert_eq!(
-        fields(&Ingress.validate(&cx(), &json!({"spec": {}}))),
+        error_paths(&Ingress.validate(&cx(), &json!({"spec": {}}))),
         ["spec"]
     );
 }
@@ -51,7 +51,7 @@ fn the_class_annotation_has_to_match_the_field_only_on_creation() {
     let ingress = |class: &str| json!({"metadata": {"annotations": {INGRESS_CLASS_ANNOTATION: "a"}}, "spec": {"ingressClassName": class, "rules": [{}]}});
     assert_eq!(Ingress.validate(&cx(), &ingress("a")), []);
     assert_eq!(
-        fields(&Ingress.validate(&cx(), &ingress("b"))),
+        error_paths(&Ingress.validate(&cx(), &ingress("b"))),
         ["annotations.kubernetes.io/ingress.class"]
     );
     assert_eq!(

@@ -7,8 +7,8 @@ use kontiki_api::names;
 use kontiki_api::object::{list, name, text};
 use serde_json::Value;
 
-use crate::claim_spec::validate_claim_spec;
 use crate::fields::{get_field, semantically_equal};
+use crate::pvc_spec::validate_claim_spec;
 use crate::validation::{Errors, validate_template_metadata};
 
 /// Validates the claim template, whose metadata can have only labels and annotations.
@@ -65,14 +65,14 @@ mod tests {
 
     use crate::core::pod::Pod;
     use crate::strategy::Strategy;
-    use crate::testing::{cx, defaulted, fields};
+    use crate::testing::{cx, defaulted, error_paths};
 
     fn error_fields(pod_name: &str, template: &serde_json::Value, claim: &str) -> Vec<String> {
         let pod = json!({"metadata": {"name": pod_name}, "spec": {
             "containers": [{"name": "c", "image": "i"}],
             "volumes": [{"name": "v", "ephemeral": {"volumeClaimTemplate": template}},
                 {"name": "w", "persistentVolumeClaim": {"claimName": claim}}]}});
-        fields(&Pod.validate(&cx(), &defaulted(&Pod, pod)))
+        error_paths(&Pod.validate(&cx(), &defaulted(&Pod, pod)))
     }
 
     fn template() -> serde_json::Value {

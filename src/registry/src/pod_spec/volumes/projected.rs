@@ -6,7 +6,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
-use super::{validate_downward_api, validate_file_path, validate_key_to_path, validate_mode};
+use super::{validate_downward_api, validate_file_mode, validate_file_path, validate_key_to_path};
 use crate::fields::get_field;
 use crate::validation::Errors;
 
@@ -17,7 +17,7 @@ const TOKEN_SECONDS_MAX: i64 = 1 << 32;
 
 /// Validates a projected volume. A source without a type is valid, and projects nothing.
 pub(super) fn validate(errors: &mut Errors, at: &Path, volume: &Value) {
-    validate_mode(errors, at, volume, "defaultMode");
+    validate_file_mode(errors, at, volume, "defaultMode");
     for (i, source) in list(volume, &["sources"]).iter().enumerate() {
         let at = at.child("sources").index(i);
         let mut found = 0;
@@ -105,7 +105,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::fields;
+    use crate::testing::error_paths;
 
     fn errors_of(sources: &Value) -> Errors {
         let mut errors = Errors::new();
@@ -124,7 +124,7 @@ mod tests {
         let same =
             json!([{"secret": keys("a")}, {"configMap": keys("a")}, {"downwardAPI": downward}]);
         let errors = errors_of(&same);
-        assert_eq!(fields(&errors), ["p", "p"]);
+        assert_eq!(error_paths(&errors), ["p", "p"]);
         assert_eq!(errors[0].detail, "conflicting duplicate paths");
     }
 
@@ -136,6 +136,9 @@ mod tests {
     #[test]
     fn a_token_cannot_have_a_reserved_path() {
         let errors = errors_of(&json!([{"serviceAccountToken": {"path": "..data"}}]));
-        assert_eq!(fields(&errors), ["p.sources[0].serviceAccountToken.path"]);
+        assert_eq!(
+            error_paths(&errors),
+            ["p.sources[0].serviceAccountToken.path"]
+        );
     }
 }

@@ -6,7 +6,7 @@ use kontiki_api::field::Path;
 use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
-use super::CONTAINERS;
+use super::CONTAINER_LIST_FIELDS;
 
 /// How many earlier definitions of the same port a port is compared with.
 const COMPARED_MAX: usize = 16;
@@ -35,7 +35,7 @@ impl Port<'_> {
 }
 
 pub(super) fn add_warnings(out: &mut Vec<String>, at: &Path, spec: &Value) {
-    let containers = CONTAINERS.iter().flat_map(|key| {
+    let containers = CONTAINER_LIST_FIELDS.iter().flat_map(|key| {
         let all = list(spec, &[key]).iter().enumerate();
         all.map(|(i, c)| (at.child(key).index(i).child("ports"), c))
     });
@@ -45,7 +45,7 @@ pub(super) fn add_warnings(out: &mut Vec<String>, at: &Path, spec: &Value) {
             all.map(move |(i, port)| (at.index(i), port))
         })
         .collect();
-    let mut known: HashMap<(i64, &str), Vec<Port<'_>>> = HashMap::new();
+    let mut earlier_ports: HashMap<(i64, &str), Vec<Port<'_>>> = HashMap::new();
     for (at, port) in &ports {
         let number = |key: &str| int(port, &[key]).unwrap_or(0);
         let protocol = text(port, &["protocol"]);
@@ -63,7 +63,7 @@ pub(super) fn add_warnings(out: &mut Vec<String>, at: &Path, spec: &Value) {
                 this.host_ip
             ));
         }
-        let others = known
+        let others = earlier_ports
             .entry((number("containerPort"), protocol))
             .or_default();
         for other in others.iter() {

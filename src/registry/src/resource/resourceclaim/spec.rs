@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use crate::fields::get_field;
 use crate::resource::validation::{
-    ITEMS_MAX, TAINT_EFFECTS, attribute_name_errors, items, unique_items, validate_name,
-    validate_opaque, validate_selectors,
+    ITEMS_MAX, TAINT_EFFECTS, attribute_name_errors, checked_items, checked_unique_items,
+    validate_opaque_config, validate_required_name, validate_selectors,
 };
 use crate::strategy::Context;
 use crate::validation::{Errors, add_invalid};
@@ -26,8 +26,10 @@ pub(in crate::resource) fn validate_spec(
     spec: &Value,
 ) {
     let (at, devices) = (at.child("devices"), &spec["devices"]);
-    for (at, request) in unique_items(errors, &at, (devices, "requests"), ITEMS_MAX, &["name"]) {
-        validate_name(errors, &at, (request, "name"), names::dns1123_label);
+    for (at, request) in
+        checked_unique_items(errors, &at, (devices, "requests"), ITEMS_MAX, &["name"])
+    {
+        validate_required_name(errors, &at, (request, "name"), names::dns1123_label);
         match (
             get_field(request, "exactly"),
             list(request, &["firstAvailable"]),
@@ -46,16 +48,17 @@ pub(in crate::resource) fn validate_spec(
             }
             (None, _) => {
                 let subrequests = (request, "firstAvailable");
-                for (at, sub) in unique_items(errors, &at, subrequests, SUBREQUESTS_MAX, &["name"])
+                for (at, sub) in
+                    checked_unique_items(errors, &at, subrequests, SUBREQUESTS_MAX, &["name"])
                 {
-                    validate_name(errors, &at, (sub, "name"), names::dns1123_label);
+                    validate_required_name(errors, &at, (sub, "name"), names::dns1123_label);
                     validate_request(errors, &at, sub);
                 }
             }
         }
     }
-    for (at, constraint) in items(errors, &at, (devices, "constraints"), ITEMS_MAX) {
-        validate_references(errors, &at, constraint, spec);
+    for (at, constraint) in checked_items(errors, &at, (devices, "constraints"), ITEMS_MAX) {
+        validate_request_references(errors, &at, constraint, spec);
         let keys = ["matchAttribute", "distinctAttribute"].into_iter();
         let keys: Vec<&str> = keys
             .filter(|k| get_field(constraint, k).is_some())
@@ -72,9 +75,9 @@ pub(in crate::resource) fn validate_spec(
             errors.push(Error::invalid(&at, name, why));
         }
     }
-    for (at, configuration) in items(errors, &at, (devices, "config"), ITEMS_MAX) {
-        validate_references(errors, &at, configuration, spec);
-        validate_opaque(errors, &at, configuration);
+    for (at, configuration) in checked_items(errors, &at, (devices, "config"), ITEMS_MAX) {
+        validate_request_references(errors, &at, configuration, spec);
+        validate_opaque_config(errors, &at, configuration);
     }
 }
 
@@ -98,13 +101,18 @@ pub(super) fn validate_admin_access(
 }
 
 /// Validates the field `requests` of a constraint or a configuration.
-pub(super) fn validate_references(errors: &mut Errors, at: &Path, parent: &Value, spec: &Value) {
-    for (at, name) in unique_items(errors, at, (parent, "requests"), ITEMS_MAX, &[]) {
-        validate_reference(errors, &at, text(name, &[]), spec);
+pub(super) fn validate_request_references(
+    errors: &mut Errors,
+    at: &Path,
+    parent: &Value,
+    spec: &Value,
+) {
+    for (at, name) in checked_unique_items(errors, at, (parent, "requests"), ITEMS_MAX, &[]) {
+        validate_request_reference(errors, &at, text(name, &[]), spec);
     }
 }
 
-pub(super) fn validate_reference(errors: &mut Errors, at: &Path, name: &str, spec: &Value) {
+pub(super) fn validate_request_reference(errors: &mut Errors, at: &Path, name: &str, spec: &Value) {
     let (request, subrequest) = match name.split_once('/') {
         Some((request, subrequest)) => (request, Some(subrequest)),
         None => (name, None),
@@ -124,7 +132,7 @@ pub(super) fn validate_reference(errors: &mut Errors, at: &Path, name: &str, spe
 }
 
 fn validate_request(errors: &mut Errors, at: &Path, request: &Value) {
-    validate_name(
+    validate_required_name(
         errors,
         at,
         (request, "deviceClassName"),
@@ -151,7 +159,7 @@ fn validate_request(errors: &mut Errors, at: &Path, request: &Value) {
             &["All", "ExactCount"],
         )),
     }
-    for (at, toleration) in items(errors, at, (request, "tolerations"), TOLERATIONS_MAX) {
+    for (at, toleration) in checked_items(errors, at, (request, "tolerations"), TOLERATIONS_MAX) {
         let [key, operator, value, effect] =
             ["key", "operator", "value", "effect"].map(|k| text(toleration, &[k]));
         if !key.is_empty() {

@@ -7,13 +7,14 @@ use kontiki_api::names;
 use kontiki_api::object::{get, list, text};
 use serde_json::Value;
 
-use super::spec::{validate_admin_access, validate_reference, validate_references};
+use super::spec::{validate_admin_access, validate_request_reference, validate_request_references};
 use crate::conditions::validate_conditions;
 use crate::fields::get_field;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::resource::validation::{
-    ITEMS_MAX, driver_name_errors, items, pool_name_errors, unique_items,
-    validate_binding_conditions, validate_driver_data, validate_name, validate_opaque,
+    ITEMS_MAX, checked_items, checked_unique_items, driver_name_errors, pool_name_errors,
+    validate_binding_conditions, validate_driver_data, validate_opaque_config,
+    validate_required_name,
 };
 use crate::strategy::Context;
 use crate::validation::{Errors, validate_immutable};
@@ -21,21 +22,22 @@ use crate::validation::{Errors, validate_immutable};
 const CONSUMERS_MAX: usize = 256;
 const CONDITIONS_MAX: usize = 8;
 const ADDRESSES_MAX: usize = 16;
-const NETWORK_TEXTS: [(&str, usize); 2] = [("interfaceName", 256), ("hardwareAddress", 128)];
+const NETWORK_DATA_BYTES_MAX: [(&str, usize); 2] =
+    [("interfaceName", 256), ("hardwareAddress", 128)];
 
 /// Identifies a device, or a share of it, in results and in `status.devices`.
 fn device_id(device: &Value) -> [&str; 4] {
     ["driver", "pool", "device", "shareID"].map(|k| text(device, &[k]))
 }
 
-fn allocated(claim: &Value) -> HashSet<[&str; 4]> {
+fn allocated_device_ids(claim: &Value) -> HashSet<[&str; 4]> {
     let results = list(claim, &["status", "allocation", "devices", "results"]);
     results.iter().map(device_id).collect()
 }
 
 /// Removes the status of devices that an update deallocates.
-pub(super) fn drop_deallocated(new: &mut Value, old: &Value) {
-    let (old_ids, new_ids) = (allocated(old), allocated(new));
+pub(super) fn drop_status_of_deallocated_devices(new: &mut Value, old: &Value) {
+    let (old_ids, new_ids) = (allocated_device_ids(old), allocated_device_ids(new));
     let mut devices = list(new, &["status", "devices"]).to_vec();
     let count = devices.len();
     devices.retain(|d| new_ids.contains(&device_id(d)) || !old_ids.contains(&device_id(d)));
@@ -51,7 +53,7 @@ pub(super) fn drop_deallocated(new: &mut Value, old: &Value) {
 pub(super) fn validate_status(cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
     let (mut all_errors, at, status) = (Errors::new(), Path::new("status"), &new["status"]);
     let errors = &mut all_errors;
-    let consumers = unique_items(
+    let consumers = checked_unique_items(
         errors,
         &at,
         (status, "reservedFor"),
@@ -60,7 +62,7 @@ pub(super) fn validate_status(cx: &Context<'_>, new: &Value, old: &Value) -> Err
     );
     for (at, consumer) in &consumers {
         for key in ["resource", "name", "uid"] {
-            validate_name(errors, at, (consumer, key), |_| Vec::new());
+            validate_required_name(errors, at, (consumer, key), |_| Vec::new());
         }
     }
     let allocation = get_field(status, "allocation");
@@ -86,8 +88,8 @@ pub(super) fn validate_status(cx: &Context<'_>, new: &Value, old: &Value) -> Err
         }
         (None, _) => {}
     }
-    let (allocated, mut seen) = (allocated(new), HashSet::new());
-    for (at, device) in items(errors, &at, (status, "devices"), ITEMS_MAX) {
+    let (allocated, mut seen) = (allocated_device_ids(new), HashSet::new());
+    for (at, device) in checked_items(errors, &at, (status, "devices"), ITEMS_MAX) {
         let id = device_id(device);
         let id_text = id.join("/").trim_end_matches('/').to_owned();
         if !allocated.contains(&id) {
@@ -115,34 +117,34 @@ fn validate_allocation(
         validate_node_selector(errors, &at.child("nodeSelector"), selector);
     }
     let (at, devices) = (at.child("devices"), &allocation["devices"]);
-    for (at, result) in items(errors, &at, (devices, "results"), ITEMS_MAX) {
-        validate_reference(
+    for (at, result) in checked_items(errors, &at, (devices, "results"), ITEMS_MAX) {
+        validate_request_reference(
             errors,
             &at.child("request"),
             text(result, &["request"]),
             spec,
         );
-        validate_name(errors, &at, (result, "driver"), driver_name_errors);
-        validate_name(errors, &at, (result, "pool"), pool_name_errors);
-        validate_name(errors, &at, (result, "device"), names::dns1123_label);
+        validate_required_name(errors, &at, (result, "driver"), driver_name_errors);
+        validate_required_name(errors, &at, (result, "pool"), pool_name_errors);
+        validate_required_name(errors, &at, (result, "device"), names::dns1123_label);
         validate_binding_conditions(errors, &at, result);
         validate_admin_access(errors, cx, &at, result);
         if get_field(result, "shareID").is_some() {
-            validate_name(errors, &at, (result, "shareID"), normalized_uuid);
+            validate_required_name(errors, &at, (result, "shareID"), uuid_errors);
         }
     }
     // The limit is doubled: the list has the configuration of both the DeviceClasses and the claim.
-    for (at, configuration) in items(errors, &at, (devices, "config"), 2 * ITEMS_MAX) {
+    for (at, configuration) in checked_items(errors, &at, (devices, "config"), 2 * ITEMS_MAX) {
         let (sources, source) = (["FromClaim", "FromClass"], text(configuration, &["source"]));
         if !sources.contains(&source) {
             errors.push(Error::not_supported(&at.child("source"), source, &sources));
         }
-        validate_references(errors, &at, configuration, spec);
-        validate_opaque(errors, &at, configuration);
+        validate_request_references(errors, &at, configuration, spec);
+        validate_opaque_config(errors, &at, configuration);
     }
 }
 
-fn normalized_uuid(uid: &str) -> Vec<String> {
+fn uuid_errors(uid: &str) -> Vec<String> {
     let is_digit = |b: u8| matches!(b, b'0'..=b'9' | b'a'..=b'f' | b'-');
     if uid.bytes().all(is_digit) && uid.split('-').map(str::len).eq([8, 4, 4, 4, 12]) {
         return Vec::new();
@@ -152,7 +154,7 @@ fn normalized_uuid(uid: &str) -> Vec<String> {
 }
 
 fn validate_device_status(errors: &mut Errors, at: &Path, device: &Value) {
-    if !items(errors, at, (device, "conditions"), CONDITIONS_MAX).is_empty() {
+    if !checked_items(errors, at, (device, "conditions"), CONDITIONS_MAX).is_empty() {
         validate_conditions(
             errors,
             &at.child("conditions"),
@@ -163,12 +165,12 @@ fn validate_device_status(errors: &mut Errors, at: &Path, device: &Value) {
         validate_driver_data(errors, &at.child("data"), data);
     }
     let (at, network) = (at.child("networkData"), &device["networkData"]);
-    for (key, bytes_max) in NETWORK_TEXTS {
+    for (key, bytes_max) in NETWORK_DATA_BYTES_MAX {
         if text(network, &[key]).len() > bytes_max {
             errors.push(Error::too_long(&at.child(key), bytes_max));
         }
     }
-    for (at, address) in unique_items(errors, &at, (network, "ips"), ADDRESSES_MAX, &[]) {
+    for (at, address) in checked_unique_items(errors, &at, (network, "ips"), ADDRESSES_MAX, &[]) {
         let address = text(address, &[]);
         if address.parse::<ipnet::IpNet>().is_err() {
             let why = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";

@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 use crate::fields::get_field;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::resource::validation::{
-    ITEMS_MAX, TAINT_EFFECTS, attribute_name_errors, driver_name_errors, items, pool_name_errors,
-    unique_items, validate_binding_conditions, validate_name,
+    ITEMS_MAX, TAINT_EFFECTS, attribute_name_errors, checked_items, checked_unique_items,
+    driver_name_errors, pool_name_errors, validate_binding_conditions, validate_required_name,
 };
 use crate::validation::{Errors, add_invalid};
 
@@ -37,9 +37,9 @@ fn entries<'a>(
 }
 
 pub(super) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
-    validate_name(errors, at, (spec, "driver"), driver_name_errors);
+    validate_required_name(errors, at, (spec, "driver"), driver_name_errors);
     let (pool_at, pool) = (at.child("pool"), &spec["pool"]);
-    validate_name(errors, &pool_at, (pool, "name"), pool_name_errors);
+    validate_required_name(errors, &pool_at, (pool, "name"), pool_name_errors);
     for (key, min, why) in [
         ("resourceSliceCount", 1, "must be greater than zero"),
         ("generation", 0, "must be greater than or equal to zero"),
@@ -58,14 +58,14 @@ pub(super) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
             "only one of `sharedCounters` or `devices` is allowed",
         ));
     }
-    let is_large =
+    let has_taints_or_counters =
         |d: &Value| !list(d, &["taints"]).is_empty() || !list(d, &["consumesCounters"]).is_empty();
-    let max = if devices.iter().any(is_large) {
+    let max = if devices.iter().any(has_taints_or_counters) {
         DEVICES_WITH_TAINTS_OR_COUNTERS_MAX
     } else {
         DEVICES_MAX
     };
-    for (at, device) in unique_items(errors, at, (spec, "devices"), max, &["name"]) {
+    for (at, device) in checked_unique_items(errors, at, (spec, "devices"), max, &["name"]) {
         validate_device(errors, &at, device);
         let device_keys = &NODE_SELECTIONS[..3];
         if is_true(spec, &["perDeviceNodeSelection"]) {
@@ -79,7 +79,7 @@ pub(super) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
             errors.push(Error::invalid(&at, Value::Null, why));
         }
     }
-    for (at, set) in unique_items(
+    for (at, set) in checked_unique_items(
         errors,
         at,
         (spec, "sharedCounters"),
@@ -134,7 +134,7 @@ fn validate_node_selection(errors: &mut Errors, at: &Path, parent: &Value, keys:
 
 /// Validates a counter set, or a device's consumption of one. `name` is the field that names the set.
 fn validate_counters(errors: &mut Errors, at: &Path, set: &Value, name: &str) {
-    validate_name(errors, at, (set, name), names::dns1123_label);
+    validate_required_name(errors, at, (set, name), names::dns1123_label);
     let at = at.child("counters");
     match entries(set, "counters").count() {
         0 => errors.push(Error::required(&at, "")),
@@ -150,7 +150,7 @@ fn validate_counters(errors: &mut Errors, at: &Path, set: &Value, name: &str) {
 }
 
 fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
-    validate_name(errors, at, (device, "name"), names::dns1123_label);
+    validate_required_name(errors, at, (device, "name"), names::dns1123_label);
     let count = entries(device, "attributes").count() + entries(device, "capacity").count();
     if count > ITEMS_MAX {
         let why =
@@ -182,7 +182,7 @@ fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
             (None, _) => errors.push(Error::required(&at.child("value"), "")),
             (_, None) => {}
             (Some(value), Some(policy)) if is_true(device, &["allowMultipleAllocations"]) => {
-                validate_policy(errors, &policy_at, policy, value);
+                validate_request_policy(errors, &policy_at, policy, value);
             }
             _ => errors.push(Error::forbidden(
                 &policy_at,
@@ -190,8 +190,8 @@ fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
             )),
         }
     }
-    for (at, taint) in items(errors, at, (device, "taints"), TAINTS_MAX) {
-        validate_name(errors, &at, (taint, "key"), names::qualified_name);
+    for (at, taint) in checked_items(errors, at, (device, "taints"), TAINTS_MAX) {
+        validate_required_name(errors, &at, (taint, "key"), names::qualified_name);
         let (value, effect) = (text(taint, &["value"]), text(taint, &["effect"]));
         add_invalid(errors, &at.child("value"), value, names::label_value(value));
         if !TAINT_EFFECTS.contains(&effect) {
@@ -202,7 +202,7 @@ fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
             ));
         }
     }
-    for (at, set) in unique_items(
+    for (at, set) in checked_unique_items(
         errors,
         at,
         (device, "consumesCounters"),
@@ -249,8 +249,8 @@ fn quantity(value: &Value) -> Option<Quantity> {
     }
 }
 
-fn validate_policy(errors: &mut Errors, at: &Path, policy: &Value, capacity: Quantity) {
-    let values = unique_items(errors, at, (policy, "validValues"), VALID_VALUES_MAX, &[]);
+fn validate_request_policy(errors: &mut Errors, at: &Path, policy: &Value, capacity: Quantity) {
+    let values = checked_unique_items(errors, at, (policy, "validValues"), VALID_VALUES_MAX, &[]);
     let range = get_field(policy, "validRange");
     let key = match (values.is_empty(), range) {
         (true, None) => return,

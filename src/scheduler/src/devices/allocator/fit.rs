@@ -7,19 +7,19 @@
 use std::collections::BTreeMap;
 
 use kontiki_api::Quantity;
-use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, tolerated};
+use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, is_tolerated};
 use kontiki_reconcile::devices::{Amount, Device, DeviceCapacity, ExactDeviceRequest};
 
-use super::{Pick, PoolDevice, Search, Searched};
+use super::{Pick, PoolDevice, Search, SearchResult};
 
 /// Whether a list of requests in a constraint or a configuration applies to `request` or `request/subrequest`.
-pub(super) fn applies(requests: &[String], name: &str) -> bool {
+pub(super) fn applies_to_request(requests: &[String], name: &str) -> bool {
     let parent = name.split_once('/').map_or(name, |(parent, _)| parent);
     requests.is_empty() || requests.iter().any(|r| r == name || r == parent)
 }
 
 /// The amount of a capacity that a request consumes, rounded up by the request policy. `None` if the policy allows no such amount.
-fn consumption(requested: Option<Amount>, capacity: &DeviceCapacity) -> Option<Amount> {
+fn capacity_consumption(requested: Option<Amount>, capacity: &DeviceCapacity) -> Option<Amount> {
     let policy = &capacity.request_policy;
     let Some(requested) = requested else {
         return Some(policy.default.unwrap_or(capacity.value));
@@ -52,7 +52,7 @@ fn consumption(requested: Option<Amount>, capacity: &DeviceCapacity) -> Option<A
 }
 
 /// The amount of a counter that a device consumes.
-fn counted(device: &Device, set: &str, counter: &str) -> Quantity {
+fn counter_consumption(device: &Device, set: &str, counter: &str) -> Quantity {
     let set_consumption = device
         .consumes_counters
         .iter()
@@ -67,31 +67,35 @@ impl Search<'_> {
         &mut self,
         alternative: usize,
         candidate: usize,
-    ) -> Searched<Option<Pick>> {
+    ) -> SearchResult<Option<Pick>> {
         let a = &self.alternatives[alternative];
         let (spec, device) = (a.spec, self.candidates[candidate].device.spec());
-        let constraints = self.claims[a.claim].spec.devices.constraints.len();
+        let constraints = self.claims[a.claim_index].spec.devices.constraints.len();
         let comparisons = 1 + constraints + device.capacity.len() + device.taints.len();
-        self.charge(1 + (self.picks.len() + 1) * comparisons / 8)?;
-        if !self.is_free(alternative, candidate) || !self.is_selected(alternative, candidate)? {
+        self.spend_budget(1 + (self.picks.len() + 1) * comparisons / 8)?;
+        if !self.is_free(alternative, candidate)
+            || !self.matches_selectors(alternative, candidate)?
+        {
             return Ok(None);
         }
         let mut taints = device.taints.iter();
         let is_tainted = taints.any(|t| {
             [NO_SCHEDULE, NO_EXECUTE].contains(&t.effect.as_str())
-                && !tolerated(&spec.tolerations, t)
+                && !is_tolerated(&spec.tolerations, t)
         });
         if is_tainted
             || !self.meets_constraints(alternative, candidate)
-            || !self.has_counters(candidate)?
+            || !self.counters_suffice(candidate)?
         {
             return Ok(None);
         }
-        Ok(self.share(spec, candidate).map(|consumed| Pick {
-            alternative,
-            candidate,
-            consumed,
-        }))
+        Ok(self
+            .capacity_to_consume(spec, candidate)
+            .map(|consumed| Pick {
+                alternative,
+                candidate,
+                consumed_capacity: consumed,
+            }))
     }
 
     fn picks_of(&self, candidate: usize) -> impl Iterator<Item = &Pick> {
@@ -107,15 +111,19 @@ impl Search<'_> {
             c.device.spec().allow_multiple_allocations,
         ) {
             (true, true) => true,
-            (true, false) => !picks.any(|p| self.alternatives[p.alternative].claim == a.claim),
-            (false, true) => c.used.is_none_or(|u| u.exclusive == 0),
-            (false, false) => c.used.is_none() && picks.next().is_none(),
+            (true, false) => {
+                !picks.any(|p| self.alternatives[p.alternative].claim_index == a.claim_index)
+            }
+            (false, true) => c
+                .usage_by_other_claims
+                .is_none_or(|u| u.exclusive_allocations == 0),
+            (false, false) => c.usage_by_other_claims.is_none() && picks.next().is_none(),
         }
     }
 
     /// The capacity that a request consumes of a device that allows multiple allocations; empty for other devices. `None` if the device
     /// does not have enough capacity.
-    pub(super) fn share(
+    pub(super) fn capacity_to_consume(
         &self,
         spec: &ExactDeviceRequest,
         candidate: usize,
@@ -134,11 +142,14 @@ impl Search<'_> {
             return Some(share);
         }
         for (name, capacity) in &device.capacity {
-            let amount = consumption(requested.get(name).copied(), capacity)?;
-            let used_by_others = c.used.and_then(|u| u.consumed.get(name)).copied();
+            let amount = capacity_consumption(requested.get(name).copied(), capacity)?;
+            let used_by_others = c
+                .usage_by_other_claims
+                .and_then(|u| u.consumed_capacity.get(name))
+                .copied();
             let picked = self
                 .picks_of(candidate)
-                .filter_map(|p| p.consumed.get(name));
+                .filter_map(|p| p.consumed_capacity.get(name));
             let sum = picked
                 .map(|a| a.0)
                 .chain(used_by_others)
@@ -152,15 +163,18 @@ impl Search<'_> {
     }
 
     /// Whether the counters of its pool suffice for a device. A device that is already in use consumes no further counters.
-    fn has_counters(&mut self, candidate: usize) -> Searched {
+    fn counters_suffice(&mut self, candidate: usize) -> SearchResult {
         let c = &self.candidates[candidate];
         let (pool, content, usage, device) = (c.pool, c.content, c.pool_usage, c.device.spec());
-        let is_counted = c.used.is_some() || self.picks_of(candidate).next().is_some();
+        let is_counted =
+            c.usage_by_other_claims.is_some() || self.picks_of(candidate).next().is_some();
         if is_counted || device.consumes_counters.is_empty() {
             return Ok(true);
         }
         let mut picked: Vec<usize> = self.picks.iter().map(|p| p.candidate).collect();
-        picked.retain(|p| self.candidates[*p].pool == pool && self.candidates[*p].used.is_none());
+        picked.retain(|p| {
+            self.candidates[*p].pool == pool && self.candidates[*p].usage_by_other_claims.is_none()
+        });
         picked.sort_unstable();
         picked.dedup();
         for consumption in &device.consumes_counters {
@@ -168,7 +182,7 @@ impl Search<'_> {
             for (name, counter) in &consumption.counters {
                 let key = (pool, set, name.as_str());
                 let is_known = self.counters_left.contains_key(&key);
-                self.charge(
+                self.spend_budget(
                     1 + picked.len()
                         + if is_known {
                             0
@@ -181,11 +195,14 @@ impl Search<'_> {
                     let used = devices.filter(|d| usage.is_some_and(|u| u.contains_key(&d.name)));
                     // The counter exists, because a pool whose devices refer to unknown counters is invalid.
                     used.fold(content.counters[set][name], |remaining, d| {
-                        remaining - counted(d, set, name)
+                        remaining - counter_consumption(d, set, name)
                     })
                 });
                 let picked = picked.iter().map(|p| self.candidates[*p].device.spec());
-                if picked.fold(counter.value.0, |sum, d| sum + counted(d, set, name)) > remaining {
+                if picked.fold(counter.value.0, |sum, d| {
+                    sum + counter_consumption(d, set, name)
+                }) > remaining
+                {
                     return Ok(false);
                 }
             }
@@ -195,9 +212,9 @@ impl Search<'_> {
 
     fn meets_constraints(&self, alternative: usize, candidate: usize) -> bool {
         let a = &self.alternatives[alternative];
-        let constraints = self.claims[a.claim].spec.devices.constraints.iter();
+        let constraints = self.claims[a.claim_index].spec.devices.constraints.iter();
         constraints
-            .filter(|c| applies(&c.requests, &a.name))
+            .filter(|c| applies_to_request(&c.requests, &a.name))
             .all(|constraint| {
                 let (name, is_equal) =
                     match (&constraint.match_attribute, &constraint.distinct_attribute) {
@@ -211,7 +228,8 @@ impl Search<'_> {
                 };
                 let is_constrained = |p: &&Pick| {
                     let other = &self.alternatives[p.alternative];
-                    other.claim == a.claim && applies(&constraint.requests, &other.name)
+                    other.claim_index == a.claim_index
+                        && applies_to_request(&constraint.requests, &other.name)
                 };
                 let (value, mut others) = (
                     attribute(candidate),

@@ -8,16 +8,16 @@ use kontiki_reconcile::devices::{
     AllocatedDevice, AllocatedDevices, AllocationConfiguration, AllocationResult,
 };
 
-use super::fit::applies;
+use super::fit::applies_to_request;
 use super::{Alternative, Pick, Search};
 
 impl Search<'_> {
-    pub(super) fn result(&self, claim: usize, node: &ObjectMeta) -> AllocationResult {
-        let is_for_claim = |p: &&Pick| self.alternatives[p.alternative].claim == claim;
+    pub(super) fn allocation_result(&self, claim: usize, node: &ObjectMeta) -> AllocationResult {
+        let is_for_claim = |p: &&Pick| self.alternatives[p.alternative].claim_index == claim;
         let picks: Vec<&Pick> = self.picks.iter().filter(is_for_claim).collect();
         AllocationResult {
             devices: AllocatedDevices {
-                results: picks.iter().map(|p| self.allocated(p)).collect(),
+                results: picks.iter().map(|p| self.allocated_device(p)).collect(),
                 config: self.configuration(claim, &picks),
             },
             node_selector: self.node_selector(&picks, node),
@@ -25,7 +25,7 @@ impl Search<'_> {
         }
     }
 
-    fn allocated(&self, pick: &Pick) -> AllocatedDevice {
+    fn allocated_device(&self, pick: &Pick) -> AllocatedDevice {
         let (a, c) = (
             &self.alternatives[pick.alternative],
             &self.candidates[pick.candidate],
@@ -41,7 +41,7 @@ impl Search<'_> {
             binding_conditions: device.binding_conditions.clone(),
             binding_failure_conditions: device.binding_failure_conditions.clone(),
             share_id: device.allow_multiple_allocations.then(String::new),
-            consumed_capacity: pick.consumed.clone(),
+            consumed_capacity: pick.consumed_capacity.clone(),
         }
     }
 
@@ -51,7 +51,7 @@ impl Search<'_> {
             .iter()
             .map(|p| &self.alternatives[p.alternative])
             .collect();
-        used.dedup_by_key(|a| a.request);
+        used.dedup_by_key(|a| a.request_index);
         let mut configs = Vec::new();
         for (i, a) in used.iter().enumerate() {
             let has_class = |b: &&&Alternative<'_>| b.class.metadata.name == a.class.metadata.name;
@@ -72,7 +72,10 @@ impl Search<'_> {
         }
         let claim_configs = self.claims[claim].spec.devices.config.iter();
         let claim_configs = claim_configs.filter(|c| {
-            c.requests.is_empty() || used.iter().any(|a| applies(&c.requests, &a.name))
+            c.requests.is_empty()
+                || used
+                    .iter()
+                    .any(|a| applies_to_request(&c.requests, &a.name))
         });
         configs.extend(claim_configs.map(|c| AllocationConfiguration {
             source: "FromClaim".into(),
@@ -93,7 +96,7 @@ impl Search<'_> {
         };
         let mut term = NodeSelectorTerm::default();
         for device in picks.iter().map(|p| self.candidates[p.candidate].device) {
-            let nodes = device.nodes();
+            let nodes = device.node_selection();
             if nodes.node_name.is_some() || device.spec().binds_to_node {
                 let name = NodeSelectorRequirement {
                     key: "metadata.name".into(),

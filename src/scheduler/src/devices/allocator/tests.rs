@@ -30,17 +30,17 @@ fn devices(numa: &[i64]) -> Value {
     json!({"devices": numa.iter().enumerate().map(device).collect::<Vec<_>>()})
 }
 
-fn exactly(name: &str, more: &Value) -> Value {
+fn exact_request(name: &str, more: &Value) -> Value {
     json!({"name": name, "exactly": merged(json!({"deviceClassName": "any", "count": 1}), more)})
 }
 
-fn selecting(expression: &str) -> Value {
+fn with_selector(expression: &str) -> Value {
     json!({"selectors": [{"cel": {"expression": expression}}]})
 }
 
 struct DeviceCluster {
     objects: DeviceObjects,
-    claims: usize,
+    claim_count: usize,
 }
 
 impl DeviceCluster {
@@ -52,13 +52,16 @@ impl DeviceCluster {
         for slice in slices {
             objects.set_slice(&view(slice), false);
         }
-        DeviceCluster { objects, claims: 0 }
+        DeviceCluster {
+            objects,
+            claim_count: 0,
+        }
     }
 
     /// Allocates a claim with this `spec.devices` on the node `n`, and stores it.
     fn allocate(&mut self, devices: &Value) -> Result<Arc<ResourceClaim>, AllocationError> {
-        self.claims += 1;
-        let name = format!("c{}", self.claims);
+        self.claim_count += 1;
+        let name = format!("c{}", self.claim_count);
         let claim = json!({"metadata": {"namespace": "ns", "name": name, "uid": name}, "spec": {"devices": devices}});
         let mut claim = Arc::unwrap_or_clone(view::<ResourceClaim>(&claim));
         let node = view::<ObjectMeta>(&json!({"name": "n", "labels": {"rack": "a"}}));
@@ -70,9 +73,9 @@ impl DeviceCluster {
     }
 
     /// Allocates a claim, and returns the result as text: `request=device …`, or the error.
-    fn outcome_of(&mut self, devices: &Value) -> String {
+    fn claim_outcome(&mut self, devices: &Value) -> String {
         let shown = |claim: Arc<ResourceClaim>| {
-            let all = claim.devices().iter();
+            let all = claim.allocated_devices().iter();
             all.map(|d| format!("{}={}", d.request, d.device))
                 .collect::<Vec<_>>()
                 .join(" ")
@@ -81,51 +84,54 @@ impl DeviceCluster {
     }
 
     /// The outcome of a claim with one request `r`.
-    fn outcome(&mut self, request: &Value) -> String {
-        self.outcome_of(&json!({"requests": [exactly("r", request)]}))
+    fn request_outcome(&mut self, request: &Value) -> String {
+        self.claim_outcome(&json!({"requests": [exact_request("r", request)]}))
     }
 }
 
-const NONE: &str = "cannot allocate all claims";
+const NO_DEVICES_ERROR: &str = "cannot allocate all claims";
 
 #[test]
-fn devices_are_allocated_once_and_again_after_their_claim_is_gone() {
+fn a_device_is_allocated_again_only_after_its_claim_is_deleted() {
     let mut c = DeviceCluster::new(&[slice("s", &devices(&[0, 0, 1]))]);
     assert_eq!(
-        c.outcome(&selecting("device.attributes['d.io'].numa == 1")),
+        c.request_outcome(&with_selector("device.attributes['d.io'].numa == 1")),
         "r=d2"
     );
-    assert_eq!(c.outcome(&json!({"count": 3})), NONE);
-    assert_eq!(c.outcome(&json!({"count": 2})), "r=d0 r=d1");
-    assert_eq!(c.outcome(&json!({})), NONE);
+    assert_eq!(c.request_outcome(&json!({"count": 3})), NO_DEVICES_ERROR);
+    assert_eq!(c.request_outcome(&json!({"count": 2})), "r=d0 r=d1");
+    assert_eq!(c.request_outcome(&json!({})), NO_DEVICES_ERROR);
     let all = |is_admin| json!({"allocationMode": "All", "adminAccess": is_admin});
-    assert_eq!(c.outcome(&all(false)), NONE);
-    assert_eq!(c.outcome(&all(true)), "r=d0 r=d1 r=d2");
+    assert_eq!(c.request_outcome(&all(false)), NO_DEVICES_ERROR);
+    assert_eq!(c.request_outcome(&all(true)), "r=d0 r=d1 r=d2");
     let first = c.objects.claim("ns", "c1").expect("stored").clone();
     assert!(c.objects.set_claim(&first, true));
-    assert_eq!(c.outcome(&json!({})), "r=d2");
+    assert_eq!(c.request_outcome(&json!({})), "r=d2");
 }
 
 #[test]
 fn the_search_backtracks_for_constraints_and_later_requests() {
     let mut c = DeviceCluster::new(&[slice("s", &devices(&[0, 1, 1, 2, 2, 3]))]);
-    let two = [exactly("a", &json!({})), exactly("b", &json!({}))];
+    let two = [
+        exact_request("a", &json!({})),
+        exact_request("b", &json!({})),
+    ];
     let constrained = |constraint: Value| json!({"requests": two, "constraints": [constraint]});
     let matching = constrained(json!({"matchAttribute": "d.io/numa"}));
-    assert_eq!(c.outcome_of(&matching), "a=d1 b=d2");
-    let needs_first = exactly("b", &selecting("device.attributes['d.io'].numa == 0"));
+    assert_eq!(c.claim_outcome(&matching), "a=d1 b=d2");
+    let needs_first = exact_request("b", &with_selector("device.attributes['d.io'].numa == 0"));
     assert_eq!(
-        c.outcome_of(&json!({"requests": [two[0], needs_first]})),
+        c.claim_outcome(&json!({"requests": [two[0], needs_first]})),
         "a=d3 b=d0"
     );
-    assert_eq!(c.outcome_of(&matching), NONE);
+    assert_eq!(c.claim_outcome(&matching), NO_DEVICES_ERROR);
     assert_eq!(
-        c.outcome_of(&constrained(json!({"matchAttribute": "other.io/numa"}))),
-        NONE
+        c.claim_outcome(&constrained(json!({"matchAttribute": "other.io/numa"}))),
+        NO_DEVICES_ERROR
     );
     let mut c = DeviceCluster::new(&[slice("s", &devices(&[0, 0, 1]))]);
     assert_eq!(
-        c.outcome_of(&constrained(json!({"distinctAttribute": "d.io/numa"}))),
+        c.claim_outcome(&constrained(json!({"distinctAttribute": "d.io/numa"}))),
         "a=d0 b=d2"
     );
 }
@@ -161,19 +167,19 @@ fn only_complete_and_valid_pools_of_the_newest_generation_are_used() {
         slice(name, &json!({"pool": pool, "devices": [{"name": device}]}))
     };
     let mut c = DeviceCluster::new(&[part("old", 1, 1, "old"), part("a", 2, 2, "a")]);
-    assert_eq!(c.outcome(&json!({})), NONE);
+    assert_eq!(c.request_outcome(&json!({})), NO_DEVICES_ERROR);
     let all = json!({"allocationMode": "All"});
     assert!(
-        c.outcome(&all)
+        c.request_outcome(&all)
             .ends_with("resource pool d.io/p is currently being updated")
     );
     c.objects.set_slice(&view(&part("b", 2, 2, "a")), false);
     assert_eq!(
-        c.outcome(&json!({})),
+        c.request_outcome(&json!({})),
         "invalid resource pools were encountered"
     );
     c.objects.set_slice(&view(&part("b", 2, 2, "b")), false);
-    assert_eq!(c.outcome(&all), "r=a r=b");
+    assert_eq!(c.request_outcome(&all), "r=a r=b");
 }
 
 #[test]
@@ -186,7 +192,7 @@ fn an_allocation_selects_the_nodes_that_have_its_devices() {
     let spec = json!({"nodeName": null, "perDeviceNodeSelection": true, "devices": devices});
     let mut c = DeviceCluster::new(&[slice("s", &spec)]);
     let mut next = || {
-        let claim = c.allocate(&json!({"requests": [exactly("r", &json!({}))]}));
+        let claim = c.allocate(&json!({"requests": [exact_request("r", &json!({}))]}));
         claim.map(|c| json!(c.status.allocation)["nodeSelector"].clone())
     };
     assert_eq!(next(), Ok(rack("a")));
@@ -204,10 +210,10 @@ fn tainted_devices_need_a_toleration() {
     let device = |name, effect| json!({"name": name, "taints": [{"key": "hot", "effect": effect}]});
     let spec = json!({"devices": [device("a", "NoSchedule"), device("b", "None")]});
     let mut c = DeviceCluster::new(&[slice("s", &spec)]);
-    assert_eq!(c.outcome(&json!({})), "r=b");
-    assert_eq!(c.outcome(&json!({})), NONE);
+    assert_eq!(c.request_outcome(&json!({})), "r=b");
+    assert_eq!(c.request_outcome(&json!({})), NO_DEVICES_ERROR);
     assert_eq!(
-        c.outcome(&json!({"tolerations": [{"key": "hot", "operator": "Exists"}]})),
+        c.request_outcome(&json!({"tolerations": [{"key": "hot", "operator": "Exists"}]})),
         "r=a"
     );
 }
@@ -230,11 +236,11 @@ fn partitions_share_the_counters_of_their_pool() {
         slice("devices", &json!({"pool": pool, "devices": parts})),
     ];
     let mut c = DeviceCluster::new(&slices);
-    assert_eq!(c.outcome(&json!({"count": 2})), "r=left r=right");
-    assert_eq!(c.outcome(&json!({})), NONE);
+    assert_eq!(c.request_outcome(&json!({"count": 2})), "r=left r=right");
+    assert_eq!(c.request_outcome(&json!({})), NO_DEVICES_ERROR);
     let mut c = DeviceCluster::new(&slices);
-    assert_eq!(c.outcome(&json!({})), "r=whole");
-    assert_eq!(c.outcome(&json!({})), NONE);
+    assert_eq!(c.request_outcome(&json!({})), "r=whole");
+    assert_eq!(c.request_outcome(&json!({})), NO_DEVICES_ERROR);
 }
 
 #[test]
@@ -243,9 +249,13 @@ fn shares_are_rounded_up_and_never_exceed_the_capacity() {
     let device = json!({"name": "nic", "allowMultipleAllocations": true, "capacity": {"rate": {"value": "10", "requestPolicy": policy}}});
     let mut c = DeviceCluster::new(&[slice("s", &json!({"devices": [device]}))]);
     let mut share = |requests: Value| {
-        let request = exactly("r", &json!({"capacity": {"requests": requests}}));
+        let request = exact_request("r", &json!({"capacity": {"requests": requests}}));
         let claim = c.allocate(&json!({"requests": [request]})).ok()?;
-        Some(claim.devices()[0].consumed_capacity["rate"].0.units())
+        Some(
+            claim.allocated_devices()[0].consumed_capacity["rate"]
+                .0
+                .units(),
+        )
     };
     assert_eq!(share(json!({"rate": "7"})), None);
     assert_eq!(share(json!({"rate": "-1"})), None);
@@ -260,17 +270,17 @@ fn shares_are_rounded_up_and_never_exceed_the_capacity() {
 #[test]
 fn unsatisfiable_searches_and_failing_selectors_report_a_reason() {
     let mut c = DeviceCluster::new(&[slice("s", &devices(&[0; 31]))]);
-    assert_eq!(c.outcome(&json!({"count": 32})), NONE);
-    let halves = ["a", "b"].map(|name| exactly(name, &json!({"count": 16})));
+    assert_eq!(c.request_outcome(&json!({"count": 32})), NO_DEVICES_ERROR);
+    let halves = ["a", "b"].map(|name| exact_request(name, &json!({"count": 16})));
     assert_eq!(
-        c.outcome_of(&json!({"requests": halves})),
+        c.claim_outcome(&json!({"requests": halves})),
         "timed out trying to allocate devices"
     );
     assert!(
-        c.outcome(&json!({"count": i64::MAX}))
+        c.request_outcome(&json!({"count": i64::MAX}))
             .ends_with("exceeds the claim limit of 32")
     );
-    let failing = c.outcome(&selecting("device.attributes['d.io'].model == 'x'"));
+    let failing = c.request_outcome(&with_selector("device.attributes['d.io'].model == 'x'"));
     assert_eq!(
         failing,
         "claim ns/c4: selector #0: CEL runtime error: no such key: model"
@@ -290,12 +300,12 @@ proptest! {
             if frees_oldest && !held.is_empty() {
                 c.objects.set_claim(&held.remove(0), true);
             }
-            let is_free = |name: &str| !held.iter().flat_map(|c| c.devices()).any(|d| d.device == name);
+            let is_free = |name: &str| !held.iter().flat_map(|c| c.allocated_devices()).any(|d| d.device == name);
             let free_of = |node: i64| (0..numa.len()).filter(|i| numa[*i] == node && is_free(&format!("d{i}"))).count();
-            let spec = json!({"requests": [exactly("r", &json!({"count": count}))], "constraints": [{"matchAttribute": "d.io/numa"}]});
+            let spec = json!({"requests": [exact_request("r", &json!({"count": count}))], "constraints": [{"matchAttribute": "d.io/numa"}]});
             let claim = c.allocate(&spec).ok();
             prop_assert_eq!(claim.is_some(), (0..3).any(|node| free_of(node) >= count));
-            prop_assert!(claim.iter().flat_map(|c| c.devices()).all(|d| is_free(&d.device)));
+            prop_assert!(claim.iter().flat_map(|c| c.allocated_devices()).all(|d| is_free(&d.device)));
             held.extend(claim);
         }
     }

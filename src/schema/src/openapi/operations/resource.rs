@@ -6,32 +6,35 @@ use kontiki_api::catalogue::Subresource;
 
 use super::super::parameters::{self as p, Parameter};
 use super::super::{GroupVersionKind, ServedApi};
-use super::{Body, META, OK, Operation, PathItem, Paths, Response, camel_case, object, tag, title};
+use super::{
+    Body, META, OK, Operation, PathItem, Paths, Response, camel_case, capitalize, meta_response,
+    tag,
+};
 use crate::builtin::{definition_name, is_built_in_group};
 
 /// Builds the operations of one resource.
 struct OperationBuilder<'a> {
     resource: &'a Resource,
     returns_deleted_object: bool,
-    camel_case: String,
+    group_version_id: String,
     tag: String,
     definition: String,
 }
 
 /// Adds the operations of a resource.
-pub(super) fn operations(api: &ServedApi<'_>, resource: &Resource, paths: &mut Paths) {
+pub(super) fn add_operations(api: &ServedApi<'_>, resource: &Resource, paths: &mut Paths) {
     let builder = OperationBuilder {
         resource,
         returns_deleted_object: (api.returns_deleted_object)(resource),
-        camel_case: camel_case(resource.group, resource.version),
+        group_version_id: camel_case(resource.group, resource.version),
         tag: tag(resource.group, resource.version),
         definition: definition_name(resource.group, resource.version, resource.kind),
     };
-    builder.collection(paths);
-    builder.single_object(paths);
-    builder.watches(paths);
+    builder.add_collection_paths(paths);
+    builder.add_object_path(paths);
+    builder.add_watch_paths(paths);
     for s in &resource.subresources {
-        builder.subresource(s, paths);
+        builder.add_subresource_paths(s, paths);
     }
 }
 
@@ -104,14 +107,14 @@ impl OperationBuilder<'_> {
             gvk: Some(gvk),
             parameters,
             body,
-            answer,
-            codes,
+            response: answer,
+            success_codes: codes,
             is_custom: !is_built_in_group(self.resource.group),
         }
     }
 
-    fn collection(&self, paths: &mut Paths) {
-        let (resource, camel_case, scope) = (self.resource, &self.camel_case, self.scope());
+    fn add_collection_paths(&self, paths: &mut Paths) {
+        let (resource, camel_case, scope) = (self.resource, &self.group_version_id, self.scope());
         let list = || Response::List(format!("{}List", self.definition));
         let kind = resource.kind;
         let mut item = PathItem {
@@ -149,12 +152,12 @@ impl OperationBuilder<'_> {
             let id = format!("create{camel_case}{scope}{kind}");
             let description = format!("create {} {kind}", article(kind));
             item.operations
-                .push(self.created(id, description, self.definition.clone()));
+                .push(self.create_operation(id, description, self.definition.clone()));
         }
         if resource.has_verb("deletecollection") {
             let id = format!("delete{camel_case}Collection{scope}{kind}");
             let description = format!("delete collection of {kind}");
-            let status = object("Status");
+            let status = meta_response("Status");
             let parameters = p::DELETE_COLLECTION;
             item.operations.push(self.operation(
                 "delete",
@@ -172,7 +175,7 @@ impl OperationBuilder<'_> {
         }
     }
 
-    fn created(&self, id: String, description: String, definition: String) -> Operation {
+    fn create_operation(&self, id: String, description: String, definition: String) -> Operation {
         let body = Some(Body::Required(definition.clone()));
         self.operation(
             "post",
@@ -195,7 +198,7 @@ impl OperationBuilder<'_> {
         part_of: &str,
         definition: &str,
     ) -> Vec<Operation> {
-        let (camel_case, scope, kind) = (&self.camel_case, self.scope(), self.resource.kind);
+        let (camel_case, scope, kind) = (&self.group_version_id, self.scope(), self.resource.kind);
         let answer = || Response::Object(definition.to_owned());
         let mut operations = Vec::new();
         for verb in verbs {
@@ -248,7 +251,7 @@ impl OperationBuilder<'_> {
                     let answer = if self.returns_deleted_object {
                         answer()
                     } else {
-                        object("Status")
+                        meta_response("Status")
                     };
                     self.operation(
                         "delete",
@@ -261,7 +264,7 @@ impl OperationBuilder<'_> {
                         &[200, 202],
                     )
                 }
-                "create" => self.created(
+                "create" => self.create_operation(
                     id("create"),
                     format!("create {part_of}{} {kind}", article(kind)),
                     definition.into(),
@@ -272,7 +275,7 @@ impl OperationBuilder<'_> {
         operations
     }
 
-    fn single_object(&self, paths: &mut Paths) {
+    fn add_object_path(&self, paths: &mut Paths) {
         let verbs: Vec<&str> = self
             .resource
             .verbs
@@ -294,11 +297,11 @@ impl OperationBuilder<'_> {
     }
 
     /// The deprecated paths under `watch/`, which upstream documents only for built-in resources.
-    fn watches(&self, paths: &mut Paths) {
+    fn add_watch_paths(&self, paths: &mut Paths) {
         if !self.resource.has_verb("watch") || !is_built_in_group(self.resource.group) {
             return;
         }
-        let (camel_case, scope, kind) = (&self.camel_case, self.scope(), self.resource.kind);
+        let (camel_case, scope, kind) = (&self.group_version_id, self.scope(), self.resource.kind);
         let event = || Response::List(format!("{META}.WatchEvent"));
         let watch = |id: String, action, subject: &str| {
             let description = format!(
@@ -342,19 +345,19 @@ impl OperationBuilder<'_> {
         }
     }
 
-    fn subresource(&self, sub: &Subresource, paths: &mut Paths) {
+    fn add_subresource_paths(&self, sub: &Subresource, paths: &mut Paths) {
         let path = format!("{}/{{name}}/{}", self.path(""), sub.name);
-        let suffix = title(sub.name);
+        let suffix = capitalize(sub.name);
         let mut item = PathItem {
             parameters: self.path_parameters(true),
             operations: Vec::new(),
         };
         if sub.connect {
-            item.operations = self.connects(sub, "");
+            item.operations = self.connect_operations(sub, "");
             if sub.name == "proxy" {
                 let mut below = PathItem {
                     parameters: self.path_parameters(true),
-                    operations: self.connects(sub, "WithPath"),
+                    operations: self.connect_operations(sub, "WithPath"),
                 };
                 below.parameters.push(p::PATH);
                 paths.insert(format!("{path}/{{path}}"), below);
@@ -362,7 +365,7 @@ impl OperationBuilder<'_> {
         } else if sub.name == "log" {
             let id = format!(
                 "read{}{}{}Log",
-                self.camel_case,
+                self.group_version_id,
                 self.scope(),
                 self.resource.kind
             );
@@ -397,19 +400,19 @@ impl OperationBuilder<'_> {
         paths.insert(path, item);
     }
 
-    fn connects(&self, subresource: &Subresource, id_suffix: &str) -> Vec<Operation> {
+    fn connect_operations(&self, subresource: &Subresource, id_suffix: &str) -> Vec<Operation> {
         let methods: &[&'static str] = match subresource.name {
             "proxy" => &["delete", "get", "head", "options", "patch", "post", "put"],
             _ => &["get", "post"],
         };
         let make = |method: &&'static str| {
-            let verb = title(method);
+            let verb = capitalize(method);
             let id = format!(
                 "connect{}{verb}{}{}{}{id_suffix}",
-                self.camel_case,
+                self.group_version_id,
                 self.scope(),
                 self.resource.kind,
-                title(subresource.name)
+                capitalize(subresource.name)
             );
             let description = format!(
                 "connect {} requests to {} of {}",

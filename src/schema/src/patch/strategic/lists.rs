@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 use serde_json::Value;
 
 use super::{
-    DIRECTIVE, bad_directive, bad_type, discard_nulls, merge_map, no_merge_key, strategic,
+    DIRECTIVE, bad_directive, bad_type, discard_nulls, merge_map, no_merge_key, strategic_error,
     without_directives,
 };
 use crate::cursor::SchemaCursor;
@@ -23,15 +23,15 @@ pub(super) fn merge(
         let kept = original.into_iter();
         return Ok(kept.filter(|v| !deleted.contains(&v.to_string())).collect());
     }
-    if !cursor.is_some_and(SchemaCursor::merges) {
+    if !cursor.is_some_and(SchemaCursor::has_merge_strategy) {
         return Ok(replacement(patch));
     }
     if original.is_empty() && patch.is_empty() {
         return Ok(original);
     }
-    let key = key_of(cursor, &original, &patch)?;
-    let combined = combine(cursor, original, patch, key.as_deref())?;
-    arrange(
+    let key = merge_key_of(cursor, &original, &patch)?;
+    let combined = merge_unordered(cursor, original, patch, key.as_deref())?;
+    order_items(
         combined.merged,
         &combined.order,
         &combined.live,
@@ -57,7 +57,7 @@ pub(super) fn merge_in_order(
 ) -> Result<Vec<Value>, PatchError> {
     let items = patch.as_deref().unwrap_or_default();
     let key = if order.iter().any(Value::is_object) {
-        key_of(cursor, order, items)?
+        merge_key_of(cursor, order, items)?
     } else {
         None
     };
@@ -67,11 +67,11 @@ pub(super) fn merge_in_order(
         Some(patch) => merge(cursor, original, patch, false)?,
         None => original,
     };
-    arrange(merged, order, &live, key.as_deref())
+    order_items(merged, order, &live, key.as_deref())
 }
 
 /// The merge key of a list of objects; `None` for scalars.
-fn key_of(
+fn merge_key_of(
     cursor: Option<SchemaCursor<'_>>,
     a: &[Value],
     b: &[Value],
@@ -80,7 +80,7 @@ fn key_of(
     for item in a.iter().chain(b) {
         match item {
             Value::Object(_) => objects += 1,
-            Value::Array(_) => return Err(strategic("lists of lists are not supported")),
+            Value::Array(_) => return Err(strategic_error("lists of lists are not supported")),
             _ => {}
         }
     }
@@ -88,15 +88,15 @@ fn key_of(
         return Ok(None);
     }
     if objects != a.len() + b.len() {
-        return Err(strategic("list element types are not identical"));
+        return Err(strategic_error("list element types are not identical"));
     }
     let key = cursor.and_then(SchemaCursor::merge_key).map(str::to_owned);
     key.map(Some)
-        .ok_or_else(|| strategic("cannot merge lists without merge key"))
+        .ok_or_else(|| strategic_error("cannot merge lists without merge key"))
 }
 
 /// A merged list that is not ordered yet.
-struct Combined {
+struct UnorderedMerge {
     /// All items, without an order.
     merged: Vec<Value>,
     /// The items that come from the live list.
@@ -105,18 +105,18 @@ struct Combined {
     order: Vec<Value>,
 }
 
-fn combine(
+fn merge_unordered(
     cursor: Option<SchemaCursor<'_>>,
     mut original: Vec<Value>,
     patch: Vec<Value>,
     key: Option<&str>,
-) -> Result<Combined, PatchError> {
+) -> Result<UnorderedMerge, PatchError> {
     let Some(key) = key else {
         let mut seen = HashSet::new();
         let all = original.iter().chain(&patch);
         let merged = all.filter(|item| seen.insert(item.to_string()));
         let merged = merged.cloned().collect();
-        return Ok(Combined {
+        return Ok(UnorderedMerge {
             merged,
             live: original,
             order: patch,
@@ -137,7 +137,7 @@ fn combine(
             }
             Some((_, Some("replace"))) => replace = true,
             Some((_, Some("merge"))) => {
-                return Err(strategic(
+                return Err(strategic_error(
                     "merging lists cannot yet be specified in the patch",
                 ));
             }
@@ -145,7 +145,7 @@ fn combine(
         }
     }
     if replace {
-        return Ok(Combined {
+        return Ok(UnorderedMerge {
             merged: items.clone(),
             live: items,
             order: Vec::new(),
@@ -157,7 +157,7 @@ fn combine(
     }
     let live = original.clone();
     let order = items.clone();
-    let item_shape = cursor.and_then(SchemaCursor::items);
+    let item_cursor = cursor.and_then(SchemaCursor::items);
     let mut indexes = ItemIndexes::new(&original, Some(key));
     for item in items {
         let Value::Object(map) = item else {
@@ -167,7 +167,7 @@ fn combine(
         let index = *indexes.0.entry(value.to_string()).or_insert(original.len());
         match original.get_mut(index) {
             Some(Value::Object(found)) => {
-                *found = merge_map(item_shape, std::mem::take(found), map)?;
+                *found = merge_map(item_cursor, std::mem::take(found), map)?;
             }
             _ => {
                 let mut added = Value::Object(map);
@@ -176,7 +176,7 @@ fn combine(
             }
         }
     }
-    Ok(Combined {
+    Ok(UnorderedMerge {
         merged: original,
         live,
         order,
@@ -205,7 +205,7 @@ impl ItemIndexes {
 }
 
 /// Orders items as in `order`, and places each other item before the first one that follows it in `live`.
-fn arrange(
+fn order_items(
     merged: Vec<Value>,
     order: &[Value],
     live: &[Value],
@@ -226,11 +226,11 @@ fn arrange(
         let identity = identity(&item, key);
         let index = in_live.0.get(&identity).copied();
         match in_order.0.get(&identity) {
-            Some(wanted) => ordered.push((*wanted, index, item)),
+            Some(order_index) => ordered.push((*order_index, index, item)),
             None => others.push((index, item)),
         }
     }
-    ordered.sort_by_key(|(wanted, ..)| *wanted);
+    ordered.sort_by_key(|(order_index, ..)| *order_index);
     others.sort_by_key(|(index, _)| *index);
 
     let mut arranged = Vec::with_capacity(ordered.len() + others.len());
@@ -264,7 +264,7 @@ fn validate_order(patch: &[Value], order: &[Value], key: Option<&str>) -> Result
         };
         if !wanted.any(same) {
             let text = |list: &[Value]| go_value(&Value::Array(list.to_vec()));
-            return Err(strategic(format!(
+            return Err(strategic_error(format!(
                 "The order in patch list:\n{}\n doesn't match $setElementOrder list:\n{}\n",
                 text(patch),
                 text(order)

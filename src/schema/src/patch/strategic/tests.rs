@@ -4,10 +4,10 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::*;
-use crate::cursor::tests::workload;
+use crate::cursor::tests::workload_schema;
 
 fn patched(object: &Value, patch: &Value) -> Result<Value, PatchError> {
-    let schema = workload();
+    let schema = workload_schema();
     let mut object = object.clone();
     apply(
         &schema,
@@ -17,7 +17,7 @@ fn patched(object: &Value, patch: &Value) -> Result<Value, PatchError> {
     Ok(object)
 }
 
-fn live() -> Value {
+fn live_object() -> Value {
     json!({
         "metadata": {"finalizers": ["example.com/a", "example.com/b"], "labels": {"l": "1"}},
         "spec": {
@@ -43,13 +43,13 @@ fn names(list: &Value) -> Vec<&str> {
         .collect()
 }
 
-fn spec(patch: &Value) -> Result<Value, PatchError> {
-    patched(&live(), &json!({ "spec": patch })).map(|mut o| o["spec"].take())
+fn patched_spec(patch: &Value) -> Result<Value, PatchError> {
+    patched(&live_object(), &json!({ "spec": patch })).map(|mut o| o["spec"].take())
 }
 
 #[test]
 fn items_are_merged_by_key() {
-    let got = spec(
+    let got = patched_spec(
         &json!({"containers": [{"name": "a", "image": "j", "env": [{"name": "A", "value": "9"}, {"name": "N", "value": "n"}]}]}),
     );
     let containers = got.unwrap()["containers"].take();
@@ -65,21 +65,24 @@ fn items_are_merged_by_key() {
 
 #[test]
 fn new_items_have_the_order_of_the_patch() {
-    let got = spec(&json!({"containers": [{"name": "c", "image": "i", "env": null}]})).unwrap();
+    let got =
+        patched_spec(&json!({"containers": [{"name": "c", "image": "i", "env": null}]})).unwrap();
     assert_eq!(names(&got["containers"]), ["c", "a", "b"]);
     assert_eq!(got["containers"][0], json!({"name": "c", "image": "i"}));
 }
 
 #[test]
 fn items_are_deleted_and_lists_replaced() {
-    let got = spec(&json!({"containers": [{"name": "b", "$patch": "delete"}]})).unwrap();
+    let got = patched_spec(&json!({"containers": [{"name": "b", "$patch": "delete"}]})).unwrap();
     assert_eq!(names(&got["containers"]), ["a"]);
     let got =
-        spec(&json!({"containers": [{"$patch": "replace"}, {"name": "z", "image": "i"}]})).unwrap();
-    assert_eq!(got["containers"], json!([{"name": "z", "image": "i"}]));
-    let got =
-        spec(&json!({"containers": [{"name": "a", "args": ["q"]}], "tolerations": [{"key": "z"}]}))
+        patched_spec(&json!({"containers": [{"$patch": "replace"}, {"name": "z", "image": "i"}]}))
             .unwrap();
+    assert_eq!(got["containers"], json!([{"name": "z", "image": "i"}]));
+    let got = patched_spec(
+        &json!({"containers": [{"name": "a", "args": ["q"]}], "tolerations": [{"key": "z"}]}),
+    )
+    .unwrap();
     assert_eq!(got["containers"][0]["args"], json!(["q"]));
     assert_eq!(got["tolerations"], json!([{"key": "z"}]));
 }
@@ -87,17 +90,17 @@ fn items_are_deleted_and_lists_replaced() {
 #[test]
 fn maps_are_merged_replaced_and_deleted() {
     assert_eq!(
-        spec(&json!({"nodeSelector": {"a": null, "c": "3"}})).unwrap()["nodeSelector"],
+        patched_spec(&json!({"nodeSelector": {"a": null, "c": "3"}})).unwrap()["nodeSelector"],
         json!({"b": "2", "c": "3"})
     );
-    let got = spec(&json!({"nodeSelector": {"$patch": "replace", "z": "1"}})).unwrap();
+    let got = patched_spec(&json!({"nodeSelector": {"$patch": "replace", "z": "1"}})).unwrap();
     assert_eq!(got["nodeSelector"], json!({"z": "1"}));
     assert_eq!(
-        spec(&json!({"nodeSelector": {"$patch": "delete"}})).unwrap()["nodeSelector"],
+        patched_spec(&json!({"nodeSelector": {"$patch": "delete"}})).unwrap()["nodeSelector"],
         json!({})
     );
     assert_eq!(
-        spec(&json!({"nodeSelector": null}))
+        patched_spec(&json!({"nodeSelector": null}))
             .unwrap()
             .get("nodeSelector"),
         None
@@ -106,17 +109,18 @@ fn maps_are_merged_replaced_and_deleted() {
 
 #[test]
 fn retain_keys_removes_other_fields() {
-    let got = spec(&json!({"strategy": {"$retainKeys": ["type"], "type": "Recreate"}})).unwrap();
+    let got =
+        patched_spec(&json!({"strategy": {"$retainKeys": ["type"], "type": "Recreate"}})).unwrap();
     assert_eq!(got["strategy"], json!({"type": "Recreate"}));
     let volume =
         json!({"name": "v", "$retainKeys": ["name", "hostPath"], "hostPath": {"path": "/x"}});
-    let got = spec(&json!({"volumes": [volume]})).unwrap();
+    let got = patched_spec(&json!({"volumes": [volume]})).unwrap();
     assert_eq!(
         got["volumes"],
         json!([{"name": "v", "hostPath": {"path": "/x"}}, {"name": "w", "emptyDir": {}}])
     );
-    let error =
-        spec(&json!({"strategy": {"$retainKeys": ["type"], "rollingUpdate": {}}})).unwrap_err();
+    let error = patched_spec(&json!({"strategy": {"$retainKeys": ["type"], "rollingUpdate": {}}}))
+        .unwrap_err();
     assert_eq!(
         (error.code(), error.to_string().as_str()),
         (400, "invalid patch format of retainKeys")
@@ -127,17 +131,18 @@ fn retain_keys_removes_other_fields() {
 fn set_element_order_orders_lists() {
     let order =
         |names: &[&str]| Value::from(names.iter().map(|n| json!({"name": n})).collect::<Vec<_>>());
-    let got =
-        spec(&json!({"$setElementOrder/volumes": order(&["w", "v"]), "volumes": [{"name": "w"}]}))
-            .unwrap();
+    let got = patched_spec(
+        &json!({"$setElementOrder/volumes": order(&["w", "v"]), "volumes": [{"name": "w"}]}),
+    )
+    .unwrap();
     assert_eq!(names(&got["volumes"]), ["w", "v"]);
-    let got = spec(&json!({"$setElementOrder/volumes": order(&["w", "n"]), "volumes": [{"name": "n", "emptyDir": {}}]})).unwrap();
+    let got = patched_spec(&json!({"$setElementOrder/volumes": order(&["w", "n"]), "volumes": [{"name": "n", "emptyDir": {}}]})).unwrap();
     assert_eq!(
         names(&got["volumes"]),
         ["v", "w", "n"],
         "the live item keeps its place before w"
     );
-    let error = spec(
+    let error = patched_spec(
         &json!({"$setElementOrder/volumes": order(&["w"]), "volumes": [{"name": "q", "emptyDir": {}}]}),
     );
     assert_eq!(
@@ -149,7 +154,7 @@ fn set_element_order_orders_lists() {
 #[test]
 fn lists_of_scalars_are_merged_as_sets() {
     let finalizers = |patch: Value| {
-        patched(&live(), &json!({ "metadata": patch }))
+        patched(&live_object(), &json!({ "metadata": patch }))
             .map(|mut o| o["metadata"]["finalizers"].take())
     };
     let got = finalizers(json!({"$deleteFromPrimitiveList/finalizers": ["example.com/a"]}));
@@ -176,7 +181,7 @@ fn lists_of_scalars_are_merged_as_sets() {
 
 #[test]
 fn errors_have_the_text_of_kubernetes() {
-    let text = |patch: Value| spec(&patch).unwrap_err().to_string();
+    let text = |patch: Value| patched_spec(&patch).unwrap_err().to_string();
     assert_eq!(
         text(json!({"containers": [{"image": "x"}]})),
         "map: map[image:x] does not contain declared merge key: name"
@@ -204,7 +209,7 @@ fn the_kind_cannot_be_changed() {
 }
 
 #[test]
-fn values_without_a_counterpart_lose_their_directives() {
+fn directives_are_removed_from_values_that_the_object_lacks() {
     let patch = json!({"spec": {"containers": [{"name": "a", "env": [{"name": "X", "$patch": "delete"}, {"name": "Y", "value": "1"}]}],
         "strategy": {"$retainKeys": ["type"], "type": "Recreate"}}});
     let expected = json!({"spec": {"containers": [{"name": "a", "env": [{"name": "Y", "value": "1"}]}],
@@ -247,7 +252,7 @@ proptest! {
         let items: Vec<Value> = names.iter().map(|n| json!({"name": n, "$patch": directive})).collect();
         for patch in [json!({"spec": {"containers": items}}), json!({"spec": {"$setElementOrder/containers": items}}),
             json!({"spec": {"tolerations": {"$patch": directive}}}), json!({"spec": {"tolerations": items}}), json!({"$patch": directive})] {
-            if let Ok(got) = patched(&live(), &patch) {
+            if let Ok(got) = patched(&live_object(), &patch) {
                 prop_assert!(!got.to_string().contains("\"$"), "{}", got);
             }
         }

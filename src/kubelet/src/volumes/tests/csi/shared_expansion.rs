@@ -35,9 +35,9 @@ async fn a_shared_volume_is_expanded_once_after_another_node_has_updated_the_cla
         ("ReadWriteOnce", json!({}), Vec::new()),
     ] {
         let fixture = Fixture::start().await;
-        let pod = fixture.claim("u1");
+        let pod = fixture.pod_with_bound_claim("u1");
         fixture.set_up(&pod).await.expect("set up");
-        fixture.expand();
+        fixture.simulate_resizer();
         update_claim(&fixture, |claim| {
             claim["metadata"]["annotations"] = annotations;
             claim["spec"]["accessModes"] = json!([mode]);
@@ -52,12 +52,12 @@ async fn a_shared_volume_is_expanded_once_after_another_node_has_updated_the_cla
 #[tokio::test]
 async fn the_node_that_updates_the_claim_does_not_expand_a_shared_volume_again() {
     let fixture = Fixture::start().await;
-    let pod = fixture.claim("u1");
+    let pod = fixture.pod_with_bound_claim("u1");
     update_claim(&fixture, |claim| {
         claim["spec"]["accessModes"] = json!(["ReadWriteMany"]);
     });
     fixture.set_up(&pod).await.expect("set up");
-    fixture.expand();
+    fixture.simulate_resizer();
     assert_eq!(refresh(&fixture, &pod).await, ["expand h"]);
     assert!(refresh(&fixture, &pod).await.is_empty());
     fixture.tasks.stop().await;

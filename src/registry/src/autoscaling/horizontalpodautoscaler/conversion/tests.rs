@@ -32,7 +32,7 @@ fn autoscaler() -> Value {
 }
 
 #[test]
-fn version_1_loses_nothing() {
+fn a_round_trip_through_version_1_loses_nothing() {
     let mut object = autoscaler();
     to_v1(&mut object);
     assert_eq!(
@@ -72,7 +72,7 @@ fn annotations_of_go_clients_are_understood() {
 #[test]
 fn malformed_annotations_are_dropped() {
     for malformed in ["", "{", "7", "[]", r#"[{"type":7}]"#, r#"{"ScaleUp":[]}"#] {
-        let annotations: Value = ANNOTATIONS
+        let annotations: Value = V1_ANNOTATIONS
             .map(|key| (key, malformed))
             .into_iter()
             .collect();

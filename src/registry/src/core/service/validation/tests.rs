@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::testing::fields;
+use crate::testing::error_paths;
 
 fn error_fields(change: Value) -> Vec<String> {
     let mut o = json!({"spec": {"type": "NodePort", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster",
@@ -12,7 +12,7 @@ fn error_fields(change: Value) -> Vec<String> {
         .as_object_mut()
         .expect("an object")
         .extend(change.as_object().expect("an object").clone());
-    fields(&validate(&o))
+    error_paths(&validate(&o))
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn fields_without_an_effect_are_refused() {
     let service = json!({"spec": {"type": "ClusterIP", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster",
         "trafficDistribution": "x", "ports": [{"port": 80, "protocol": "TCP", "nodePort": 30080}]}});
     assert_eq!(
-        fields(&validate(&service)),
+        error_paths(&validate(&service)),
         ["spec.ports[0].nodePort", "spec.trafficDistribution"]
     );
 }
@@ -70,7 +70,7 @@ fn the_port_for_health_checks_is_immutable() {
     let balancer = |port: i64| json!({"spec": {"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": port}});
     assert_eq!(validate_update(&balancer(30001), &balancer(30001)), []);
     assert_eq!(
-        fields(&validate_update(&balancer(30002), &balancer(30001))),
+        error_paths(&validate_update(&balancer(30002), &balancer(30001))),
         ["spec.healthCheckNodePort"]
     );
 }

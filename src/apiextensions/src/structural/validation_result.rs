@@ -1,0 +1,184 @@
+//! [`ValidationResult`]: collects the schema validation errors of a custom resource, with the messages of
+//! upstream's OpenAPI validator.
+
+use std::collections::HashSet;
+
+use kontiki_api::field::{Error, ErrorKind};
+
+/// The limits for the errors of an object: a response shows a thousand, and each can contain a long value.
+const ERRORS_MAX: usize = 1000;
+const ERRORS_BYTES_MAX: usize = 16 << 20;
+
+/// The path to a value as a linked list on the stack, which is only formatted for errors.
+#[derive(Clone, Copy)]
+pub(super) struct ValuePath<'a> {
+    parent: Option<&'a ValuePath<'a>>,
+    step: Step<'a>,
+}
+
+#[derive(Clone, Copy)]
+enum Step<'a> {
+    Root,
+    Field(&'a str),
+    Index(usize),
+}
+
+impl<'a> ValuePath<'a> {
+    pub(super) const ROOT: ValuePath<'static> = ValuePath {
+        parent: None,
+        step: Step::Root,
+    };
+
+    pub(super) fn field(&'a self, name: &'a str) -> ValuePath<'a> {
+        ValuePath {
+            parent: Some(self),
+            step: Step::Field(name),
+        }
+    }
+
+    pub(super) fn index(&'a self, index: usize) -> ValuePath<'a> {
+        ValuePath {
+            parent: Some(self),
+            step: Step::Index(index),
+        }
+    }
+
+    /// The path as text, as in `spec.ports[0]`; empty for the root.
+    pub(super) fn path(&self) -> String {
+        let mut text = self.parent.map(ValuePath::path).unwrap_or_default();
+        match self.step {
+            Step::Root => {}
+            Step::Field(name) => {
+                if !text.is_empty() {
+                    text.push('.');
+                }
+                text.push_str(name);
+            }
+            Step::Index(i) => text.push_str(&format!("[{i}]")),
+        }
+        text
+    }
+}
+
+/// The path of the object itself in errors.
+pub(super) const ROOT_FIELD: &str = "<nil>";
+
+/// A position in the list of errors: their number and total size.
+#[derive(Clone, Copy)]
+pub(super) struct Checkpoint {
+    errors: usize,
+    bytes: usize,
+}
+
+/// The errors of a value and of its nested values.
+#[derive(Default)]
+pub(super) struct ValidationResult {
+    errors: Vec<Error>,
+    bytes: usize,
+    /// Whether the value is invalid, even if no error was recorded.
+    pub(super) is_invalid: bool,
+    /// The number of successful checks, which determines the alternative whose errors are shown.
+    pub(super) match_count: usize,
+    /// Whether only validity matters. Then no errors are recorded, and validation can stop at the
+    /// first failure.
+    pub(super) is_verdict_only: bool,
+}
+
+impl ValidationResult {
+    pub(super) fn new(is_verdict_only: bool) -> ValidationResult {
+        ValidationResult {
+            is_verdict_only,
+            ..ValidationResult::default()
+        }
+    }
+
+    /// Whether validation can stop, because further checks cannot change the result.
+    pub(super) fn can_stop_early(&self) -> bool {
+        self.is_verdict_only && self.is_invalid
+    }
+
+    fn add(&mut self, error: impl FnOnce() -> Error) {
+        self.is_invalid = true;
+        if self.is_verdict_only || self.errors.len() >= ERRORS_MAX || self.bytes > ERRORS_BYTES_MAX
+        {
+            return;
+        }
+        let error = error();
+        let value = error.value.as_ref().map_or(0, String::len);
+        self.bytes += error.field.len() + value + error.detail.len();
+        self.errors.push(error);
+    }
+
+    /// Adds an error about a value. `describe` returns the printed value and the details, given the
+    /// path.
+    pub(super) fn add_error(
+        &mut self,
+        kind: ErrorKind,
+        value_path: &ValuePath<'_>,
+        describe: impl FnOnce(&str) -> (Option<String>, String),
+    ) {
+        self.add(|| {
+            let path = value_path.path();
+            let (value, detail) = describe(&path);
+            let field = if path.is_empty() {
+                ROOT_FIELD.to_owned()
+            } else {
+                path
+            };
+            Error {
+                kind,
+                field,
+                value,
+                detail,
+            }
+        });
+    }
+
+    /// Adds an error that upstream reports for the whole object, with the path in its text.
+    pub(super) fn add_root_error(
+        &mut self,
+        value_path: &ValuePath<'_>,
+        detail: impl FnOnce(&str) -> String,
+    ) {
+        self.add(|| Error {
+            kind: ErrorKind::Invalid,
+            field: ROOT_FIELD.to_owned(),
+            value: Some("\"\"".to_owned()),
+            detail: detail(&value_path.path()),
+        });
+    }
+
+    /// Adds the result of one `anyOf`, `oneOf` or `allOf` alternative.
+    pub(super) fn merge(&mut self, other: ValidationResult) {
+        self.is_invalid |= other.is_invalid;
+        self.match_count += other.match_count;
+        for error in other.errors {
+            self.add(|| error);
+        }
+    }
+
+    /// Marks the current end of the errors, for [`ValidationResult::roll_back`].
+    pub(super) fn checkpoint(&self) -> Checkpoint {
+        Checkpoint {
+            errors: self.errors.len(),
+            bytes: self.bytes,
+        }
+    }
+
+    /// Removes the errors since `checkpoint`.
+    pub(super) fn roll_back(&mut self, checkpoint: Checkpoint) {
+        self.errors.truncate(checkpoint.errors);
+        self.bytes = checkpoint.bytes;
+    }
+
+    /// The errors, without duplicates.
+    pub(super) fn into_errors(self) -> Vec<Error> {
+        if self.errors.len() < 2 {
+            return self.errors;
+        }
+        let mut seen = HashSet::new();
+        let mut errors = self.errors;
+        errors.retain(|e| seen.insert(e.to_string()));
+        errors
+    }
+}

@@ -1,0 +1,261 @@
+//! Parses and validates the `AdmissionReview` response of a webhook, and converts a denial into an API error. No I/O.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use kontiki_api::object::text;
+use kontiki_api::{ApiError, Status};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::review::{GROUP, KIND};
+use crate::webhook_client::ReviewVersion;
+
+/// The only supported patch type.
+const JSON_PATCH: &str = "JSONPatch";
+
+/// A validated webhook response.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct ReviewResponse {
+    pub(super) is_allowed: bool,
+    /// The `Status` of a denial.
+    pub(super) status: Option<Value>,
+    /// A JSON patch; empty without one.
+    pub(super) patch: Vec<u8>,
+    pub(super) warnings: Vec<String>,
+    pub(super) audit_annotations: BTreeMap<String, String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ResponseBody {
+    #[serde(default)]
+    uid: Option<String>,
+    #[serde(default)]
+    allowed: Option<bool>,
+    #[serde(default)]
+    status: Option<Value>,
+    #[serde(default)]
+    patch: Option<String>,
+    #[serde(default)]
+    patch_type: Option<String>,
+    #[serde(default)]
+    warnings: Option<Vec<String>>,
+    #[serde(default)]
+    audit_annotations: Option<BTreeMap<String, String>>,
+}
+
+/// Parses the response to the request with this UID.
+///
+/// # Errors
+/// The response is invalid; the message is upstream's.
+pub(super) fn parse_response(
+    body: &[u8],
+    version: ReviewVersion,
+    uid: &str,
+    is_mutating: bool,
+) -> Result<ReviewResponse, String> {
+    let review = kontiki_schema::json::parse(body)
+        .map_err(|e| {
+            format!("failed to call webhook: couldn't get version/kind; json parse error: {e}")
+        })?
+        .value;
+    let invalid = |why: String| format!("received invalid webhook response: {why}");
+    let (api_version, kind) = (text(&review, &["apiVersion"]), text(&review, &["kind"]));
+    let expected = version.api_version(GROUP);
+    let other_version = api_version
+        .strip_prefix(GROUP)
+        .and_then(|v| v.strip_prefix('/'));
+    if let (true, Some(other)) = (api_version != expected && kind == KIND, other_version) {
+        return Err(format!(
+            "failed to call webhook: converting ({other}.{KIND}) to ({}.{KIND}): unknown conversion",
+            version.as_str()
+        ));
+    }
+    let response = match review.get("response") {
+        None | Some(Value::Null) => return Err(invalid("webhook response was absent".into())),
+        Some(response) => ResponseBody::deserialize(response).map_err(|e| {
+            format!("failed to call webhook: json: cannot unmarshal the response: {e}")
+        })?,
+    };
+    // Only `v1` requires the response to repeat the UID and the type.
+    if version == ReviewVersion::V1 {
+        let response_uid = response.uid.as_deref().unwrap_or_default();
+        if response_uid != uid {
+            return Err(invalid(format!(
+                "expected response.uid={uid:?}, got {response_uid:?}"
+            )));
+        }
+        if (api_version, kind) != (expected.as_str(), KIND) {
+            let got = if api_version.is_empty() {
+                "/"
+            } else {
+                api_version
+            };
+            return Err(invalid(format!(
+                "expected webhook response of {expected}, Kind={KIND}, got {got}, Kind={kind}"
+            )));
+        }
+    }
+    let patch = response.patch.unwrap_or_default();
+    if version == ReviewVersion::V1 {
+        check_patch_type(&patch, response.patch_type.as_deref(), is_mutating).map_err(invalid)?;
+    }
+    let patch = BASE64_STANDARD.decode(patch);
+    let patch =
+        patch.map_err(|e| format!("failed to call webhook: the patch is not base64: {e}"))?;
+    Ok(ReviewResponse {
+        is_allowed: response.allowed.unwrap_or(false),
+        status: response.status.filter(|s| !s.is_null()),
+        patch: if is_mutating { patch } else { Vec::new() },
+        warnings: response.warnings.unwrap_or_default(),
+        audit_annotations: response.audit_annotations.unwrap_or_default(),
+    })
+}
+
+/// Mutating webhooks return a patch with its type, or neither; validating ones return none.
+fn check_patch_type(
+    patch: &str,
+    patch_type: Option<&str>,
+    is_mutating: bool,
+) -> Result<(), String> {
+    match (is_mutating, patch.is_empty(), patch_type) {
+        (false, false, _) => Err("validating webhook may not return response.patch".into()),
+        (false, true, Some(_)) => {
+            Err("validating webhook may not return response.patchType".into())
+        }
+        (true, false, None) => {
+            Err("webhook returned response.patch but not response.patchType".into())
+        }
+        (true, true, Some(_)) => {
+            Err("webhook returned response.patchType but not response.patch".into())
+        }
+        (true, false, Some("")) => {
+            Err("webhook returned invalid response.patchType of \"\"".into())
+        }
+        (true, false, Some(other)) if other != JSON_PATCH => {
+            Err(format!("unsupported patch type {other:?}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Converts a webhook's denial, with its `Status` if any, into an API error (upstream's `ToStatusErr`).
+pub(super) fn denial_error(webhook: &str, status: Option<Value>) -> ApiError {
+    let denied = format!("admission webhook {webhook:?} denied the request");
+    let mut status = status.filter(Value::is_object).unwrap_or_else(|| json!({}));
+    let (message, reason) = (text(&status, &["message"]), text(&status, &["reason"]));
+    let message = match (message, reason) {
+        ("", "") => format!("{denied} without explanation"),
+        ("", reason) => format!("{denied}: {reason}"),
+        (message, _) => format!("{denied}: {message}"),
+    };
+    // A denial must have a valid HTTP error code.
+    let code = status.get("code").and_then(Value::as_i64).unwrap_or(0);
+    let code = code.clamp(400, 599);
+    status["code"] = code.into();
+    status["message"] = message.into();
+    status["kind"] = "Status".into();
+    status["status"] = "Failure".into();
+    ApiError(Box::new(
+        Status::from_value(&status).expect("it is a failure"),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_api::Reason;
+
+    use super::*;
+
+    fn parse(
+        version: ReviewVersion,
+        is_mutating: bool,
+        review: &Value,
+    ) -> Result<ReviewResponse, String> {
+        parse_response(review.to_string().as_bytes(), version, "1", is_mutating)
+    }
+
+    #[test]
+    fn responses_are_validated() {
+        let answer = |api: &str, response: Value| json!({"apiVersion": api, "kind": KIND, "response": response});
+        let v1 = |response| answer("admission.k8s.io/v1", response);
+        let allowed = |patch: &[u8]| ReviewResponse {
+            is_allowed: true,
+            patch: patch.to_vec(),
+            ..ReviewResponse::default()
+        };
+        let ok = json!({"uid": "1", "allowed": true});
+        assert_eq!(parse(ReviewVersion::V1, false, &v1(ok)), Ok(allowed(b"")));
+        let patched =
+            json!({"uid": "1", "allowed": true, "patchType": "JSONPatch", "patch": "W10="});
+        assert_eq!(
+            parse(ReviewVersion::V1, true, &v1(patched.clone())),
+            Ok(allowed(b"[]"))
+        );
+        let old = answer(
+            "admission.k8s.io/v1beta1",
+            json!({"allowed": true, "patch": "W10="}),
+        );
+        assert_eq!(
+            parse(ReviewVersion::V1Beta1, true, &old),
+            Ok(allowed(b"[]"))
+        );
+
+        let invalid = "received invalid webhook response: ";
+        for (is_mutating, review, expected) in [
+            (true, old, "failed to call webhook: converting (v1beta1.AdmissionReview) to (v1.AdmissionReview): unknown conversion".to_owned()),
+            (true, v1(Value::Null), format!("{invalid}webhook response was absent")),
+            (true, v1(json!({"uid": "2"})), format!("{invalid}expected response.uid=\"1\", got \"2\"")),
+            (true, json!({"response": {"uid": "1"}}), format!("{invalid}expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got /, Kind=")),
+            (false, v1(patched), format!("{invalid}validating webhook may not return response.patch")),
+            (true, v1(json!({"uid": "1", "patch": "W10="})), format!("{invalid}webhook returned response.patch but not response.patchType")),
+            (true, v1(json!({"uid": "1", "patch": "W10=", "patchType": "Merge"})), format!("{invalid}unsupported patch type \"Merge\"")),
+        ] {
+            assert_eq!(parse(ReviewVersion::V1, is_mutating, &review), Err(expected));
+        }
+        for garbage in [&b"<html>"[..], b"", b"[]", b"null", b"{\"response\": 1}"] {
+            assert!(parse_response(garbage, ReviewVersion::V1, "1", true).is_err());
+        }
+    }
+
+    #[test]
+    fn refusals_have_code_and_reason_of_the_webhook() {
+        let refused = |status: Value| {
+            let e = denial_error("a.b.c", Some(status)).0;
+            (e.code, e.reason, e.message)
+        };
+        let denied = "admission webhook \"a.b.c\" denied the request";
+        for (status, code, reason, message) in [
+            (
+                Value::Null,
+                400,
+                Reason::Unknown,
+                format!("{denied} without explanation"),
+            ),
+            (
+                json!({"code": 200, "message": "no"}),
+                400,
+                Reason::Unknown,
+                format!("{denied}: no"),
+            ),
+            (
+                json!({"code": 403, "reason": "Forbidden"}),
+                403,
+                Reason::Forbidden,
+                format!("{denied}: Forbidden"),
+            ),
+            (
+                json!({"code": 70000, "status": "Success"}),
+                599,
+                Reason::Unknown,
+                format!("{denied} without explanation"),
+            ),
+        ] {
+            assert_eq!(refused(status), (code, reason, message));
+        }
+        let own = denial_error("a.b.c", Some(json!({"reason": "NoLatestTag"})));
+        assert_eq!(own.0.to_value()["reason"], "NoLatestTag");
+    }
+}

@@ -1,0 +1,212 @@
+//! The DNS server's watch caches of Services, EndpointSlices, Namespaces and the ConfigMap with its settings, and the lookups in them.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use kontiki_api::catalogue::known;
+use kontiki_base::Tasks;
+use kontiki_reconcile::{Api, Informer, Selection};
+use parking_lot::Mutex;
+
+use crate::views::{
+    ConfigMapView, EndpointSliceView, EndpointView, NamespaceView, PortView, ServiceView,
+};
+
+const SERVICE_BY_IP: &str = "ip";
+const SLICE_BY_SERVICE: &str = "service";
+const SLICE_BY_ADDRESS: &str = "address";
+/// The namespace of the ConfigMap with the settings.
+pub(crate) const CONFIG_NAMESPACE: &str = "kube-system";
+/// The name of the ConfigMap with the settings.
+pub(crate) const CONFIG_NAME: &str = "kube-dns";
+
+/// Services, endpoints, namespaces and settings. Clones share the same caches.
+#[derive(Clone)]
+pub(crate) struct ClusterCache {
+    pub(crate) services: Informer<ServiceView>,
+    pub(crate) slices: Informer<EndpointSliceView>,
+    pub(crate) namespaces: Informer<NamespaceView>,
+    /// The ConfigMap with the settings, or nothing.
+    pub(crate) config: Informer<ConfigMapView>,
+    /// The endpoints of services that were looked up, by `namespace/name`, until they change.
+    hosts: Arc<Mutex<HashMap<String, Arc<[EndpointHost]>>>>,
+}
+
+/// A ready endpoint of a service.
+#[derive(Clone, Debug)]
+pub(crate) struct EndpointHost {
+    pub(crate) ip: IpAddr,
+    /// The endpoint's DNS label below the service's name.
+    pub(crate) label: String,
+    pub(crate) ports: Vec<PortView>,
+}
+
+impl Default for ClusterCache {
+    /// Empty caches without a watch.
+    fn default() -> Self {
+        let cluster = ClusterCache {
+            services: Informer::default(),
+            slices: Informer::default(),
+            namespaces: Informer::default(),
+            config: Informer::default(),
+            hosts: Arc::default(),
+        };
+        cluster.services.add_indexer(SERVICE_BY_IP, |s| {
+            s.cluster_ips().map(|ip| ip.to_string()).collect()
+        });
+        cluster
+            .slices
+            .add_indexer(SLICE_BY_SERVICE, |s| s.service_key().into_iter().collect());
+        cluster.slices.add_indexer(SLICE_BY_ADDRESS, |s| {
+            let all = s.endpoints.iter().flat_map(|e| e.addresses.clone());
+            all.collect()
+        });
+        // A change reaches the cache before its event is sent, and hosts are collected with the lock held. This handler therefore always
+        // removes hosts that were computed from an older state.
+        let hosts = cluster.hosts.clone();
+        cluster.slices.add_event_handler(move |e| {
+            if let Some(key) = e.object().service_key() {
+                hosts.lock().remove(&key);
+            }
+        });
+        let hosts = cluster.hosts.clone();
+        cluster.services.add_event_handler(move |e| {
+            hosts.lock().remove(&e.object().metadata.key());
+        });
+        cluster
+    }
+}
+
+impl ClusterCache {
+    /// Keeps the caches current until the task group stops.
+    pub(crate) fn start_watches(&self, tasks: &Tasks, api: &Arc<dyn Api>) {
+        let everything = Selection::default();
+        self.services
+            .run(tasks, api, known::services(), everything.clone());
+        self.slices
+            .run(tasks, api, known::endpointslices(), everything.clone());
+        self.namespaces
+            .run(tasks, api, known::namespaces(), everything);
+        let settings_only = Selection {
+            namespace: CONFIG_NAMESPACE.into(),
+            field_selector: format!("metadata.name={CONFIG_NAME}"),
+            ..Selection::default()
+        };
+        self.config
+            .run(tasks, api, known::configmaps(), settings_only);
+    }
+
+    /// Waits until Services, EndpointSlices and Namespaces are synced.
+    pub(crate) async fn wait_for_sync(&self) {
+        tokio::join!(
+            self.services.wait_for_sync(),
+            self.slices.wait_for_sync(),
+            self.namespaces.wait_for_sync()
+        );
+    }
+
+    pub(crate) fn has_namespace(&self, name: &str) -> bool {
+        self.namespaces.get("", name).is_some()
+    }
+
+    /// The ready endpoints of a service, in the order of their addresses.
+    pub(crate) fn hosts(&self, service: &ServiceView) -> Arc<[EndpointHost]> {
+        let key = service.metadata.key();
+        let mut cached_hosts = self.hosts.lock();
+        if let Some(hosts) = cached_hosts.get(&key) {
+            return hosts.clone();
+        }
+        let slices = self.slices.by_index(SLICE_BY_SERVICE, &key);
+        let hosts: Arc<[EndpointHost]> = endpoint_hosts(service, &slices).into();
+        cached_hosts.insert(key, hosts.clone());
+        hosts
+    }
+
+    /// The service that has this address.
+    pub(crate) fn service_by_ip(&self, ip: IpAddr) -> Option<Arc<ServiceView>> {
+        self.services
+            .by_index(SERVICE_BY_IP, &ip.to_string())
+            .into_iter()
+            .next()
+    }
+
+    /// The headless services that have an endpoint with this address, and the label of the endpoint in each.
+    pub(crate) fn endpoint_hosts_by_ip(&self, ip: IpAddr) -> Vec<(Arc<ServiceView>, String)> {
+        let mut found = Vec::new();
+        for slice in self.slices.by_index(SLICE_BY_ADDRESS, &ip.to_string()) {
+            let service = slice
+                .service_name()
+                .and_then(|s| self.services.get(&slice.metadata.namespace, s));
+            let Some(service) = service.filter(|s| s.is_headless()) else {
+                continue;
+            };
+            let published = slice.endpoints.iter().filter(|e| is_published(&service, e));
+            for e in published.filter(|e| first_address(e) == Some(ip)) {
+                found.push((service.clone(), endpoint_label(e, ip)));
+            }
+        }
+        found
+    }
+}
+
+impl EndpointSliceView {
+    fn service_key(&self) -> Option<String> {
+        let name = self.service_name()?;
+        Some(format!("{}/{name}", self.metadata.namespace))
+    }
+}
+
+fn endpoint_hosts(service: &ServiceView, slices: &[Arc<EndpointSliceView>]) -> Vec<EndpointHost> {
+    let mut hosts = Vec::new();
+    for slice in slices {
+        for e in slice.endpoints.iter().filter(|e| is_published(service, e)) {
+            if let Some(ip) = first_address(e) {
+                let (label, ports) = (endpoint_label(e, ip), slice.ports.clone());
+                hosts.push(EndpointHost { ip, label, ports });
+            }
+        }
+    }
+    hosts.sort_by(|a, b| (a.ip, &a.label).cmp(&(b.ip, &b.label)));
+    // An endpoint can be in several slices, each with some of its ports.
+    hosts.dedup_by(|next, kept| {
+        let same = (next.ip, &next.label) == (kept.ip, &kept.label);
+        if same {
+            kept.ports.append(&mut next.ports);
+        }
+        same
+    });
+    hosts
+}
+
+/// Whether the endpoint has a DNS record: it is ready, or the service sets `publishNotReadyAddresses`.
+fn is_published(service: &ServiceView, endpoint: &EndpointView) -> bool {
+    service.spec.publish_not_ready_addresses || endpoint.conditions.ready.unwrap_or(true)
+}
+
+/// The first address; the API defines that the others are ignored.
+fn first_address(endpoint: &EndpointView) -> Option<IpAddr> {
+    endpoint.addresses.first()?.parse().ok()
+}
+
+fn endpoint_label(endpoint: &EndpointView, ip: IpAddr) -> String {
+    match endpoint.hostname.as_deref() {
+        Some(name) if !name.is_empty() => name.to_ascii_lowercase(),
+        _ => ip_label(ip),
+    }
+}
+
+/// An address as a label: `10-244-0-5`.
+pub(crate) fn ip_label(ip: IpAddr) -> String {
+    ip.to_string().replace(['.', ':'], "-")
+}
+
+/// Parses a label that [`ip_label`] produces.
+pub(crate) fn ip_from_label(label: &str) -> Option<IpAddr> {
+    if label.split('-').count() == 4
+        && let Ok(ip) = label.replace('-', ".").parse()
+    {
+        return Some(ip);
+    }
+    label.replace('-', ":").parse().ok()
+}

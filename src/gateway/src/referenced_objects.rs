@@ -1,0 +1,140 @@
+//! Reads and watches the Secrets and ConfigMaps that routes and policies refer to. Each is requested by name, because nodes are not allowed
+//! to list them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use kontiki_api::Resource;
+use kontiki_base::{Tasks, error_chain};
+use kontiki_reconcile::{Api, CallError, ChangeTracker, Client, Informer, Selection};
+
+use crate::plan::Change;
+use crate::views::{ObjectName, ReferencedObjectState, SecretOrConfigMapView};
+
+/// The maximum number of watched objects; the API server allows 1,000 streams per connection. Further objects are polled once a minute.
+const WATCHES_MAX: usize = 500;
+/// How long new routes wait for the first read of their objects.
+const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The Secrets or the ConfigMaps that the `GatewayPlan`, which computes the proxy's configuration, refers to.
+pub(crate) struct ReferencedObjects {
+    resource: &'static Resource,
+    /// Maps a changed object to a [`Change`] of the plan.
+    to_change: fn(ObjectName) -> Change,
+    api: Arc<dyn Api>,
+    tasks: Tasks,
+    changes: Arc<ChangeTracker<Change>>,
+    watched: BTreeMap<ObjectName, (Informer<SecretOrConfigMapView>, Tasks)>,
+    /// The last state of the objects beyond `WATCHES_MAX`, which are polled instead of watched.
+    read: BTreeMap<ObjectName, ReferencedObjectState>,
+}
+
+impl ReferencedObjects {
+    pub(crate) fn new(
+        (resource, change): (&'static Resource, fn(ObjectName) -> Change),
+        api: &Arc<dyn Api>,
+        tasks: &Tasks,
+        changes: &Arc<ChangeTracker<Change>>,
+    ) -> ReferencedObjects {
+        ReferencedObjects {
+            resource,
+            to_change: change,
+            api: api.clone(),
+            tasks: tasks.clone(),
+            changes: changes.clone(),
+            watched: BTreeMap::new(),
+            read: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn get(&self, name: &ObjectName) -> ReferencedObjectState {
+        let Some((informer, _)) = self.watched.get(name) else {
+            return self.read.get(name).cloned().unwrap_or_default();
+        };
+        match informer.get(&name.namespace, &name.name) {
+            Some(secret) => ReferencedObjectState::Found(secret),
+            None if informer.has_synced() => ReferencedObjectState::Missing,
+            None => ReferencedObjectState::Unknown,
+        }
+    }
+
+    /// Tracks exactly these objects. Reads the newly added objects, and returns their changes.
+    pub(crate) async fn track_only(&mut self, names: &BTreeSet<ObjectName>) -> BTreeSet<Change> {
+        let watched = std::mem::take(&mut self.watched);
+        for (name, (informer, tasks)) in watched {
+            if names.contains(&name) {
+                self.watched.insert(name, (informer, tasks));
+            } else {
+                tasks.token().cancel();
+            }
+        }
+        self.read.retain(|name, _| names.contains(name));
+        let is_new = |name: &&ObjectName| {
+            !self.watched.contains_key(*name) && !self.read.contains_key(*name)
+        };
+        let new: BTreeSet<ObjectName> = names.iter().filter(is_new).cloned().collect();
+        for name in &new {
+            if self.watched.len() < WATCHES_MAX {
+                self.watch(name);
+            } else {
+                self.read(name).await;
+            }
+        }
+        let informers = new.iter().filter_map(|name| self.watched.get(name));
+        let synced = join_all(informers.map(|(informer, _)| informer.wait_for_sync()));
+        if tokio::time::timeout(FIRST_READ_TIMEOUT, synced)
+            .await
+            .is_err()
+        {
+            tracing::warn!(
+                resource = self.resource.plural,
+                "some objects that routes refer to cannot be read yet"
+            );
+        }
+        new.into_iter().map(self.to_change).collect()
+    }
+
+    fn watch(&mut self, name: &ObjectName) {
+        let (informer, tasks) = (
+            Informer::<SecretOrConfigMapView>::default(),
+            self.tasks.child(),
+        );
+        let (changes, changed, change) = (self.changes.clone(), name.clone(), self.to_change);
+        informer.add_event_handler(move |_| {
+            changes.add(change(changed.clone()));
+        });
+        let selection = Selection {
+            namespace: name.namespace.clone(),
+            field_selector: format!("metadata.name={}", name.name),
+            ..Selection::default()
+        };
+        informer.run(&tasks, &self.api, self.resource, selection);
+        self.watched.insert(name.clone(), (informer, tasks));
+    }
+
+    async fn read(&mut self, name: &ObjectName) {
+        let client = Client::new(self.api.clone(), "kontiki-gateway");
+        let found = client.get::<SecretOrConfigMapView>(self.resource, &name.namespace, &name.name);
+        let state = match found.await {
+            Ok(secret) => ReferencedObjectState::Found(Arc::new(secret)),
+            Err(e) if e.is_not_found() => ReferencedObjectState::Missing,
+            Err(e) => return self.record_read_error(name, &e),
+        };
+        self.read.insert(name.clone(), state);
+    }
+
+    fn record_read_error(&mut self, name: &ObjectName, error: &CallError) {
+        tracing::warn!(resource = self.resource.plural, %name, error = error_chain(error), "an object that a route refers to cannot be read");
+        self.read.entry(name.clone()).or_default();
+    }
+
+    /// Reads the unwatched objects again.
+    pub(crate) async fn poll_unwatched(&mut self) {
+        let names: Vec<ObjectName> = self.read.keys().cloned().collect();
+        for name in names {
+            self.read(&name).await;
+        }
+    }
+}

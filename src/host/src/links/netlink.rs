@@ -1,0 +1,394 @@
+//! Implements [`Links`] with rtnetlink: reads and changes the kernel's links, addresses, routes and rules.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::{TryStream, TryStreamExt};
+use ipnet::IpNet;
+use kontiki_base::{HasIpFamily, IpFamily, Tasks};
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
+use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::route::RouteMessage;
+use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use rtnetlink::{Error, Handle, IpVersion, LinkBridge, LinkUnspec, RuleAddRequest};
+
+use super::{Link, LinkError, Links, Route, RoutingRule};
+
+mod addresses;
+mod routes;
+mod vxlan;
+mod wireguard;
+
+const ENOENT: i32 = 2;
+const ESRCH: i32 = 3;
+const EBUSY: i32 = 16;
+const EEXIST: i32 = 17;
+const ENODEV: i32 = 19;
+const EADDRNOTAVAIL: i32 = 99;
+
+/// The delay before a dump is retried while another one is in progress. A dump takes less than that.
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(1);
+
+/// A netlink socket in the network namespace in which it was opened.
+#[derive(Clone, Debug)]
+pub struct RtLinks {
+    handle: Handle,
+}
+
+impl RtLinks {
+    /// Opens a netlink socket. A task in `tasks` drives the connection, so requests fail after the end of `tasks`.
+    ///
+    /// # Errors
+    /// The socket cannot be opened.
+    pub fn open(tasks: &Tasks) -> Result<RtLinks, LinkError> {
+        let (connection, handle, _messages) =
+            rtnetlink::new_connection().map_err(LinkError::Socket)?;
+        let (token, task_handle) = (tasks.token().clone(), handle.clone());
+        tasks.spawn("rtnetlink", async move {
+            // The connection ends with its last handle, which would count as a failure of the task.
+            let _task_handle = task_handle;
+            tokio::select! {
+                () = token.cancelled() => {}
+                () = connection => {}
+            }
+        });
+        Ok(RtLinks { handle })
+    }
+
+    async fn link_message(&self, name: &str) -> Result<Option<LinkMessage>, LinkError> {
+        let mut found = std::pin::pin!(
+            self.handle
+                .link()
+                .get()
+                .match_name(name.to_owned())
+                .execute()
+        );
+        match found.try_next().await {
+            Ok(message) => Ok(message),
+            Err(e) if errno(&e) == Some(ENODEV) => Ok(None),
+            Err(e) => Err(kernel_error("look up link", name)(e)),
+        }
+    }
+
+    async fn link_index(&self, name: &str) -> Result<u32, LinkError> {
+        let link = self
+            .link_message(name)
+            .await?
+            .ok_or_else(|| LinkError::NoLink(name.to_owned()))?;
+        Ok(link.header.index)
+    }
+
+    /// Returns all items of a dump request. The kernel allows one dump per socket and refuses others with `EBUSY` until the first was read
+    /// to its end, even if its caller was cancelled. The request is then retried.
+    async fn dump<S>(
+        &self,
+        what: &str,
+        request: impl Fn(&Handle) -> S + Send + Sync,
+    ) -> Result<Vec<S::Ok>, LinkError>
+    where
+        S: TryStream<Error = Error> + Send,
+        S::Ok: Send,
+    {
+        loop {
+            match request(&self.handle).try_collect().await {
+                Err(e) if errno(&e) == Some(EBUSY) => tokio::time::sleep(BUSY_RETRY_DELAY).await,
+                other => return other.map_err(kernel_error("list", what)),
+            }
+        }
+    }
+
+    async fn link_names(&self) -> Result<Vec<(u32, String)>, LinkError> {
+        let all: Vec<LinkMessage> = self.dump("links", |h| h.link().get().execute()).await?;
+        Ok(all.iter().map(|m| (m.header.index, name_of(m))).collect())
+    }
+
+    async fn route_message(&self, route: &Route) -> Result<RouteMessage, LinkError> {
+        let link = if route.link.is_empty() {
+            None
+        } else {
+            Some(self.link_index(&route.link).await?)
+        };
+        Ok(routes::route_to_message(route, link))
+    }
+
+    fn rule_request(&self, rule: &RoutingRule) -> RuleAddRequest {
+        let mut request = self.handle.rule().add();
+        let message = request.message_mut();
+        message.header.family = address_family(rule.source.family());
+        message.header.src_len = rule.source.prefix_len();
+        message
+            .attributes
+            .push(RuleAttribute::Source(rule.source.network()));
+        request
+            .priority(rule.priority)
+            .table_id(rule.table)
+            .action(RuleAction::ToTable)
+    }
+
+    async fn bring_up(&self, link: &LinkMessage) -> Result<(), LinkError> {
+        if link.header.flags.contains(LinkFlags::Up) {
+            return Ok(());
+        }
+        let up = LinkUnspec::new_with_index(link.header.index).up().build();
+        let result = self.handle.link().set(up).execute().await;
+        result.map_err(kernel_error("bring up link", name_of(link)))
+    }
+}
+
+fn address_family(family: IpFamily) -> AddressFamily {
+    match family {
+        IpFamily::V4 => AddressFamily::Inet,
+        IpFamily::V6 => AddressFamily::Inet6,
+    }
+}
+
+/// The errno of a netlink error.
+fn errno(e: &Error) -> Option<i32> {
+    match e {
+        Error::NetlinkError(m) => m.code.map(|c| -c.get()),
+        _ => None,
+    }
+}
+
+fn kernel_error(action: &'static str, what: impl Into<String>) -> impl FnOnce(Error) -> LinkError {
+    let what = what.into();
+    move |source| LinkError::Kernel {
+        action,
+        what,
+        source,
+    }
+}
+
+/// Treats errors with one of these codes as success: there was nothing to do.
+fn ignore_errors(result: Result<(), Error>, codes: &[i32]) -> Result<(), Error> {
+    match result {
+        Err(e) if errno(&e).is_some_and(|c| codes.contains(&c)) => Ok(()),
+        other => other,
+    }
+}
+
+fn name_of(message: &LinkMessage) -> String {
+    let name = message.attributes.iter().find_map(|a| match a {
+        LinkAttribute::IfName(n) => Some(n.clone()),
+        _ => None,
+    });
+    name.unwrap_or_default()
+}
+
+fn mtu_of(message: &LinkMessage) -> u32 {
+    let mtu = message.attributes.iter().find_map(|a| match a {
+        LinkAttribute::Mtu(mtu) => Some(*mtu),
+        _ => None,
+    });
+    mtu.unwrap_or_default()
+}
+
+fn has_kind(message: &LinkMessage, kind: &InfoKind) -> bool {
+    message.attributes.iter().any(|a| match a {
+        LinkAttribute::LinkInfo(info) => info
+            .iter()
+            .any(|i| matches!(i, LinkInfo::Kind(k) if k == kind)),
+        _ => false,
+    })
+}
+
+/// The description of a route in errors.
+fn describe(route: &Route) -> String {
+    if route.link.is_empty() {
+        route.destination.to_string()
+    } else {
+        format!("{} through {}", route.destination, route.link)
+    }
+}
+
+#[async_trait]
+impl Links for RtLinks {
+    async fn link(&self, name: &str) -> Result<Option<Link>, LinkError> {
+        let message = self.link_message(name).await?;
+        Ok(message.map(|m| Link {
+            name: name_of(&m),
+            index: m.header.index,
+            up: m.header.flags.contains(LinkFlags::Up),
+            mtu_bytes: mtu_of(&m),
+            mac: vxlan::mac_of(&m).unwrap_or_default(),
+        }))
+    }
+
+    async fn ensure_bridge(&self, name: &str) -> Result<(), LinkError> {
+        if self.link_message(name).await?.is_none() {
+            let created = self
+                .handle
+                .link()
+                .add(LinkBridge::new(name).build())
+                .execute()
+                .await;
+            ignore_errors(created, &[EEXIST]).map_err(kernel_error("create bridge", name))?;
+        }
+        let link = self
+            .link_message(name)
+            .await?
+            .ok_or_else(|| LinkError::NoLink(name.to_owned()))?;
+        if !has_kind(&link, &InfoKind::Bridge) {
+            return Err(LinkError::NotABridge(name.to_owned()));
+        }
+        self.bring_up(&link).await
+    }
+
+    async fn ensure_up(&self, name: &str, mtu_bytes: Option<u32>) -> Result<(), LinkError> {
+        let link = self.link_message(name).await?;
+        let link = link.ok_or_else(|| LinkError::NoLink(name.to_owned()))?;
+        if let Some(mtu) = mtu_bytes.filter(|mtu| *mtu != mtu_of(&link)) {
+            let change = LinkUnspec::new_with_index(link.header.index).mtu(mtu);
+            let result = self.handle.link().set(change.build()).execute().await;
+            result.map_err(kernel_error("set the MTU of", name))?;
+        }
+        self.bring_up(&link).await
+    }
+
+    async fn remove_link(&self, name: &str) -> Result<(), LinkError> {
+        let Some(link) = self.link_message(name).await? else {
+            return Ok(());
+        };
+        let result = self.handle.link().del(link.header.index).execute().await;
+        ignore_errors(result, &[ENODEV]).map_err(kernel_error("remove link", name))
+    }
+
+    async fn addresses(&self) -> Result<Vec<(String, IpNet)>, LinkError> {
+        let names = self.link_names().await?;
+        let all = self
+            .dump("addresses", |h| h.address().get().execute())
+            .await?;
+        let address_of = |m: &AddressMessage| {
+            let (_, name) = names.iter().find(|(i, _)| *i == m.header.index)?;
+            Some((name.clone(), addresses::from_message(m)?))
+        };
+        Ok(all.iter().filter_map(address_of).collect())
+    }
+
+    async fn ensure_address(&self, link: &str, address: IpNet) -> Result<(), LinkError> {
+        let index = self.link_index(link).await?;
+        let mut request = self
+            .handle
+            .address()
+            .add(index, address.addr(), address.prefix_len());
+        if address.family() == IpFamily::V6 {
+            request.message_mut().header.flags = AddressHeaderFlags::Nodad;
+        }
+        let result = request.execute().await;
+        ignore_errors(result, &[EEXIST])
+            .map_err(kernel_error("add address", format!("{address} to {link}")))
+    }
+
+    async fn ensure_temporary_address(
+        &self,
+        link: &str,
+        address: IpAddr,
+        lifetime: Duration,
+    ) -> Result<(), LinkError> {
+        let index = self.link_index(link).await?;
+        let host_prefix = IpNet::from(address);
+        let mut request = self
+            .handle
+            .address()
+            .add(index, address, host_prefix.prefix_len());
+        addresses::make_temporary(request.message_mut(), lifetime);
+        let result = request.replace().execute().await;
+        result.map_err(kernel_error("add address", format!("{address} to {link}")))
+    }
+
+    async fn remove_address(&self, link: &str, address: IpNet) -> Result<(), LinkError> {
+        let message = addresses::to_message(self.link_index(link).await?, address);
+        let result = self.handle.address().del(message).execute().await;
+        ignore_errors(result, &[EADDRNOTAVAIL]).map_err(kernel_error(
+            "remove address",
+            format!("{address} from {link}"),
+        ))
+    }
+
+    async fn routes(&self, family: IpFamily) -> Result<Vec<Route>, LinkError> {
+        let names = self.link_names().await?;
+        let mut filter = RouteMessage::default();
+        filter.header.address_family = address_family(family);
+        let all: Vec<RouteMessage> = self
+            .dump("routes", |h| h.route().get(filter.clone()).execute())
+            .await?;
+        Ok(all
+            .iter()
+            // A kernel without support for the family responds with the routes of all other families.
+            .filter(|m| m.header.address_family == address_family(family))
+            .filter_map(|m| routes::route_from_message(m, family, &names))
+            .collect())
+    }
+
+    async fn ensure_route(&self, route: &Route) -> Result<(), LinkError> {
+        let message = self.route_message(route).await?;
+        let result = self.handle.route().add(message).replace().execute().await;
+        result.map_err(kernel_error("set the route to", describe(route)))
+    }
+
+    async fn remove_route(&self, route: &Route) -> Result<(), LinkError> {
+        let message = self.route_message(route).await?;
+        let result = self.handle.route().del(message).execute().await;
+        ignore_errors(result, &[ESRCH])
+            .map_err(kernel_error("remove the route to", describe(route)))
+    }
+
+    async fn rules(&self, family: IpFamily) -> Result<Vec<RoutingRule>, LinkError> {
+        let version = match family {
+            IpFamily::V4 => IpVersion::V4,
+            IpFamily::V6 => IpVersion::V6,
+        };
+        let all: Vec<RuleMessage> = self
+            .dump("routing rules", |h| h.rule().get(version.clone()).execute())
+            .await?;
+        Ok(all.iter().filter_map(routes::rule_from_message).collect())
+    }
+
+    async fn ensure_rule(&self, rule: &RoutingRule) -> Result<(), LinkError> {
+        let result = self.rule_request(rule).execute().await;
+        ignore_errors(result, &[EEXIST]).map_err(kernel_error(
+            "add the routing rule for",
+            rule.source.to_string(),
+        ))
+    }
+
+    async fn remove_rule(&self, rule: &RoutingRule) -> Result<(), LinkError> {
+        let message = self.rule_request(rule).message_mut().clone();
+        let result = self.handle.rule().del(message).execute().await;
+        ignore_errors(result, &[ENOENT]).map_err(kernel_error(
+            "remove the routing rule for",
+            rule.source.to_string(),
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn concurrent_dumps_succeed() {
+        let tasks = Tasks::default();
+        let links = RtLinks::open(&tasks).expect("a netlink socket");
+        let all = futures::future::join_all((0..32).map(|_| links.addresses())).await;
+        for addresses in all {
+            let addresses = addresses.expect("the addresses of this machine");
+            assert!(addresses.iter().any(|(name, _)| name == "lo"));
+        }
+        tasks.stop().await;
+    }
+
+    #[tokio::test]
+    async fn dropping_the_last_handle_does_not_fail_the_task_group() {
+        let tasks = Tasks::default();
+        let (dropped, other) = (RtLinks::open(&tasks), RtLinks::open(&tasks));
+        drop(dropped.expect("a netlink socket"));
+        // The task of the dropped connection runs during this request.
+        let addresses = other.as_ref().expect("a netlink socket").addresses().await;
+        assert_eq!(tasks.failure(), None);
+        addresses.expect("the addresses of this machine");
+        tasks.stop().await;
+    }
+}

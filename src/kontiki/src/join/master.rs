@@ -1,0 +1,194 @@
+//! Joins a cluster as a master (called a server on the command line: `join --server`, `--role server`): gets its keys and settings, and
+//! writes them to the disk. Opening the store completes the join.
+//!
+//! Nothing is written before the cluster has accepted the request. After that, an interrupted join is continued by the next start.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use bytes::Bytes;
+use kontiki_api::Reason;
+use kontiki_client::{Config as RemoteConfig, RestClient};
+use kontiki_pki::{BootstrapToken, ClusterKeys};
+use kontiki_reconcile::CallError;
+
+use super::{JoinTarget, check_port_is_free, waiting, with_cluster_settings};
+use crate::certificates::pki_dir;
+use crate::cluster::{self, ClusterSettings, DiskState, MembershipRecord, MembershipStage};
+use crate::config::{Config, Options};
+use crate::endpoints::{Feature, JoinRequest, JoinResponse};
+use crate::version::VERSION;
+
+/// How long a join is retried. A machine can replace a stopped master that had the same name and address, but the cluster refuses it until
+/// it has detected that the old master is unhealthy.
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Joins the cluster, and returns the configuration with the cluster's settings. A master that has already joined is not changed.
+///
+/// # Errors
+/// The cluster refuses, or has another CA; the disk is left unchanged.
+pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) -> Result<Config> {
+    let disk = DiskState::read(&config)?;
+    if let Some(node) = disk
+        .membership
+        .as_ref()
+        .and_then(MembershipRecord::worker_name)
+    {
+        bail!(
+            "this machine is worker {node} of a cluster; run `kontiki leave` before it joins as a master"
+        );
+    }
+    // Masters of the node image join with `--wait`. `kontiki machine bootstrap` may have begun to create the cluster on this one, and been
+    // interrupted.
+    let is_new_cluster = disk.stage() == Some(&MembershipStage::New);
+    if disk.is_member() || target.wait && is_new_cluster {
+        return check_same_cluster(target, &disk, config);
+    }
+    if config.peer_port == 0 {
+        bail!("joining as a master requires a --peer-port");
+    }
+    check_keys(target, &disk, &config)?;
+    for port in [config.secure_port, config.peer_port] {
+        check_port_is_free(config.bind_address, port, "a master")?;
+    }
+    let ca_pem = if target.wait {
+        waiting::wait_for_cluster_ca(target, &config).await?
+    } else {
+        target.discover_ca().await?
+    };
+    let request = JoinRequest {
+        name: config.node_name.clone(),
+        version: VERSION.to_owned(),
+        peer_address: config.peer_socket_address().to_string(),
+        node_id: disk
+            .store_owner
+            .as_ref()
+            .map(|s| format!("{:016x}", s.node_id)),
+        settings: ClusterSettings::explicitly_set(&options, &config),
+        features: Feature::all(),
+    };
+    let response = request_keys(target, &ca_pem, &request).await?;
+    let keys = ClusterKeys::from_json(&response.keys.to_string())
+        .context("the keys received from the cluster are not usable")?;
+    if kontiki_pki::ca::public_key_pin(&keys.ca_cert_pem)?
+        != kontiki_pki::ca::public_key_pin(&ca_pem)?
+    {
+        bail!(
+            "the received keys do not match the cluster's CA; check for a proxy in front of {}",
+            target.masters.join(", ")
+        );
+    }
+    let config = with_cluster_settings(options, &response.settings, config).await?;
+    write_membership_and_keys(&config, &disk, response, &keys)?;
+    tracing::info!(
+        masters = target.masters.join(", "),
+        "received the cluster's keys; joining as a master"
+    );
+    Ok(config)
+}
+
+/// Checks that a master which has joined already belongs to the target cluster.
+fn check_same_cluster(target: &JoinTarget, disk: &DiskState, config: Config) -> Result<Config> {
+    // If the keys are missing, opening the store reports the remedy.
+    if let Some(pki) = &disk.pki
+        && !target.matches_ca(pki.ca().cert_pem())?
+    {
+        bail!(
+            "{} holds a member of another cluster, whose CA has pin {}: give this machine other directories with --data-dir and \
+             --config-dir, or remove what it has with `kontiki reset`",
+            config.data_dir.display(),
+            pki.ca().public_key_pin()?
+        );
+    }
+    tracing::info!("this machine has joined already");
+    Ok(config)
+}
+
+/// Refuses to overwrite the keys of another cluster, unless an interrupted join has left them.
+fn check_keys(target: &JoinTarget, disk: &DiskState, config: &Config) -> Result<()> {
+    let is_interrupted_join = matches!(disk.stage(), Some(MembershipStage::Joining { .. }));
+    let dir = pki_dir(config);
+    let ca = kontiki_pki::files::read(&dir.join("ca.crt"))?;
+    if let Some(ca) = ca
+        && !is_interrupted_join
+        && !target.matches_ca(&ca)?
+    {
+        bail!(
+            "{} holds the keys of another cluster, whose CA has pin {}: give another --config-dir, or move them away",
+            dir.display(),
+            kontiki_pki::ca::public_key_pin(&ca)?
+        );
+    }
+    Ok(())
+}
+
+/// Requests the keys of the cluster.
+async fn request_keys(
+    target: &JoinTarget,
+    ca_pem: &str,
+    request: &JoinRequest,
+) -> Result<JoinResponse> {
+    let remote = RestClient::new(&RemoteConfig {
+        masters: target.masters.clone(),
+        ca_pem: ca_pem.to_owned(),
+        token: target.token.as_ref().map(BootstrapToken::text),
+        ..RemoteConfig::default()
+    })?;
+    let body = Bytes::from(serde_json::to_vec(request)?);
+    let deadline = tokio::time::Instant::now() + REPLACE_TIMEOUT;
+    loop {
+        let path = kontiki_apiserver::custom_endpoints::JOIN_MASTER_PATH;
+        let answer = remote
+            .request_raw(http::Method::POST, path, "application/json", body.clone())
+            .await;
+        match answer {
+            Ok(a) => {
+                return serde_json::from_slice(&a.body)
+                    .context("cannot parse the master's response; it may run a different version");
+            }
+            Err(CallError::Refused(e))
+                if e.0.retry_after_seconds > 0 && tokio::time::Instant::now() < deadline =>
+            {
+                tracing::info!(reason = %e, "the cluster does not accept this master yet, trying again");
+                let wait = u64::from(e.0.retry_after_seconds);
+                tokio::time::sleep(Duration::from_secs(wait)).await;
+            }
+            // A 401 without a specific message means that the cluster does not know the token.
+            Err(CallError::Refused(e))
+                if e.reason() == Reason::Unauthorized && e.to_string() == "Unauthorized" =>
+            {
+                bail!(target.unknown_token_message(" --role server"))
+            }
+            Err(e) => return Err(e).context("the cluster rejected this master"),
+        }
+    }
+}
+
+/// Writes the membership record first, so that the next start can continue from here.
+fn write_membership_and_keys(
+    config: &Config,
+    disk: &DiskState,
+    response: JoinResponse,
+    keys: &ClusterKeys,
+) -> Result<()> {
+    let store = cluster::store_path(config);
+    if let Some(s) = &disk.store_owner
+        && s.cluster != response.cluster_id
+    {
+        remove_incomplete_store(&store)?;
+    }
+    let stage = MembershipStage::Joining {
+        cluster: response.cluster_id,
+        seeds: response.seeds,
+    };
+    MembershipRecord::new(stage, response.settings).write(&config.data_dir)?;
+    keys.install(&pki_dir(config))?;
+    Ok(())
+}
+
+/// Removes the store of an interrupted join to another cluster. It has no data that the masters of that cluster do not have.
+fn remove_incomplete_store(store: &Path) -> Result<()> {
+    tracing::info!(path = %store.display(), "removing the state of an incomplete join to another cluster");
+    std::fs::remove_dir_all(store).with_context(|| format!("cannot remove {}", store.display()))
+}

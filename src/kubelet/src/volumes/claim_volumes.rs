@@ -1,0 +1,404 @@
+//! Sets up the volumes that pods use through PersistentVolumeClaims, and completes their expansion on the node, which updates the claim's
+//! status.
+
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+use kontiki_api::catalogue::known;
+use kontiki_api::object::text;
+use kontiki_base::error_chain;
+use kontiki_reconcile::PatchKind;
+use kontiki_reconcile::events::ObjectRef;
+use serde_json::{Value, json};
+
+use super::claims::{self, BoundClaim, PersistentVolume, storage_quantity};
+use super::iscsi::IscsiVolume;
+use super::nfs::NfsPlugin;
+use super::size_limits::SizeLimit;
+use super::usage::{ClaimLabels, UsedClaim};
+use super::{VolumeContext, VolumeError, VolumePlugin, Volumes};
+use crate::events;
+use crate::pod::Pod;
+use crate::pod::volume::{ClaimSource, NfsSource, Volume, VolumeSource};
+
+mod expansion_error;
+mod shared_expansion;
+
+/// The types of conditions that report an expansion.
+const RESIZE_CONDITIONS: [&str; 4] = [
+    "Resizing",
+    "FileSystemResizePending",
+    "ControllerResizeError",
+    "NodeResizeError",
+];
+/// The states of an expansion that this node has to complete.
+const NODE_RESIZE_STATES: [&str; 2] = ["NodeResizePending", "NodeResizeInProgress"];
+
+/// The claim of a volume, and whether it was created for the pod.
+fn claim_of(pod: &Pod, volume: &Volume) -> Option<(ClaimSource, bool)> {
+    match &volume.source {
+        VolumeSource::Claim(source) => Some((source.clone(), false)),
+        VolumeSource::Ephemeral => {
+            let claim_name = format!("{}-{}", pod.metadata.name, volume.name);
+            let source = ClaimSource {
+                claim_name,
+                read_only: false,
+            };
+            Some((source, true))
+        }
+        _ => None,
+    }
+}
+
+/// Whether a volume of a pod has the claim of this name.
+pub(crate) fn uses_claim(pod: &Pod, name: &str) -> bool {
+    let mut claims = pod.spec.volumes.iter().filter_map(|v| claim_of(pod, v));
+    claims.any(|(source, _)| source.claim_name == name)
+}
+
+/// Checks that the containers of a pod use a volume according to its `volumeMode`.
+fn check_volume_mode(pod: &Pod, volume: &Volume, is_block: bool) -> Result<(), VolumeError> {
+    let name = &volume.name;
+    let mut containers = pod.all_containers();
+    let is_wrong = |c: &crate::pod::Container| {
+        if is_block {
+            c.volume_mounts.iter().any(|m| m.name == *name)
+        } else {
+            c.volume_devices.iter().any(|d| d.name == *name)
+        }
+    };
+    let (mode, field) = if is_block {
+        ("Block", "volumeMounts")
+    } else {
+        ("Filesystem", "volumeDevices")
+    };
+    if containers.any(is_wrong) {
+        return Err(VolumeError::Invalid(format!(
+            "volume {name} has volumeMode {mode}, but is specified in {field}"
+        )));
+    }
+    Ok(())
+}
+
+impl Volumes {
+    /// Sets up a volume that has a claim.
+    pub(super) async fn set_up_claim(
+        &self,
+        context: &VolumeContext<'_>,
+        pod_volume: &Volume,
+    ) -> Result<PathBuf, VolumeError> {
+        let Some((source, is_ephemeral)) = claim_of(context.pod, pod_volume) else {
+            let message = format!("volume {:?} has no claim", pod_volume.name);
+            return Err(VolumeError::Invalid(message));
+        };
+        let bound =
+            claims::get_bound_claim(&self.client, context.pod, &source.claim_name, is_ephemeral)
+                .await?;
+        let volume = &bound.volume;
+        check_volume_mode(context.pod, pod_volume, volume.is_block())?;
+        let set_up = self
+            .set_up_persistent(context, &bound, source.read_only)
+            .await;
+        let name = &volume.metadata.name;
+        let path = set_up.map_err(|e| e.with_step("MountVolume.SetUp", name))?;
+        if let Some(size) = storage_quantity(&bound.claim.status.capacity) {
+            let uid = &context.pod.metadata.uid;
+            self.expanded_sizes.add_pod(uid, name, size);
+        }
+        let expanded = self.expand(context.pod, &bound, source.read_only).await;
+        expanded
+            .map_err(|e| e.with_step("MountVolume.Setup failed while expanding volume", name))?;
+        self.track_usage(context.pod, pod_volume, &bound, &path, source.read_only);
+        self.claim_relabelling
+            .insert(context.pod, &pod_volume.name, volume);
+        Ok(path)
+    }
+
+    /// Registers a file system volume for usage metrics.
+    fn track_usage(
+        &self,
+        pod: &Pod,
+        pod_volume: &Volume,
+        bound: &BoundClaim,
+        path: &Path,
+        read_only: bool,
+    ) {
+        let (claim, volume) = (&bound.claim.metadata, &bound.volume);
+        if volume.is_block() || volume.spec.host_path.is_some() {
+            return;
+        }
+        // For a directory from Kontiki's provisioner, the directory itself is measured instead of its bind mount: its project quota is
+        // detected by comparing its capacity with that of its parent directory.
+        let provisioned = volume
+            .spec
+            .local
+            .as_ref()
+            .filter(|_| volume.is_provisioned_by_kontiki());
+        let used = UsedClaim {
+            labels: ClaimLabels {
+                namespace: claim.namespace.clone(),
+                persistentvolumeclaim: claim.name.clone(),
+            },
+            path: provisioned.map_or(path, |local| &local.path).to_owned(),
+            csi: volume.csi_volume(read_only),
+            size_bytes: volume
+                .is_provisioned_by_kontiki()
+                .then(|| volume.size_bytes()),
+        };
+        self.used_claims
+            .insert(&pod.metadata.uid, &pod_volume.name, used);
+    }
+
+    async fn set_up_persistent(
+        &self,
+        context: &VolumeContext<'_>,
+        bound: &BoundClaim,
+        read_only: bool,
+    ) -> Result<PathBuf, VolumeError> {
+        let volume = &bound.volume;
+        let (name, spec) = (&volume.metadata.name, &volume.spec);
+        if let Some(csi) = volume.csi_volume(read_only) {
+            return self.csi.set_up(context, &csi).await;
+        }
+        if let Some(path) = &spec.host_path {
+            self.report_ignored_options(context.pod, name, &spec.mount_options.join(","));
+            return self.host_path.set_up(context, path).await;
+        }
+        if let Some(local) = &spec.local {
+            let dir = self.volumes_dir(&context.pod.metadata.uid);
+            let dir = dir.join(super::local::DIR_NAME).join(name);
+            let prepared = self
+                .local
+                .set_up(context, volume, local, dir, read_only)
+                .await?;
+            if prepared.size_limit == Some(SizeLimit::Unsupported) {
+                self.report_size_not_enforced(bound, &local.path);
+            }
+            self.report_ignored_options(
+                context.pod,
+                name,
+                &prepared.unsupported_mount_options.join(","),
+            );
+            return Ok(prepared.path);
+        }
+        if let Some(nfs) = &spec.nfs {
+            let source = NfsSource {
+                read_only: read_only || nfs.read_only,
+                ..nfs.clone()
+            };
+            let dir = self.volumes_dir(&context.pod.metadata.uid);
+            let dir = dir.join(NfsPlugin::DIR_NAME).join(name);
+            return self.nfs.set_up(dir, &source, &spec.mount_options).await;
+        }
+        if let Some(iscsi) = &spec.iscsi {
+            self.report_ignored_iscsi_fields(context.pod, name, iscsi);
+            let namespace = &context.pod.metadata.namespace;
+            let secret = self.csi.read_secret(iscsi.secret_ref.as_ref(), namespace);
+            let volume = IscsiVolume {
+                name,
+                source: iscsi,
+                options: &spec.mount_options,
+                read_only: read_only || iscsi.read_only,
+                is_block: volume.is_block(),
+                secret: secret.await?,
+            };
+            return self.iscsi.set_up(context, volume).await;
+        }
+        Err(VolumeError::Invalid(format!(
+            "PV {name:?} is of a kind that this node cannot mount"
+        )))
+    }
+
+    /// Warns of mount options that have no effect, if there are any.
+    fn report_ignored_options(&self, pod: &Pod, volume: &str, options: &str) {
+        if !options.is_empty() {
+            let text = format!(
+                "volume {volume:?} is a directory and cannot have the mount options {options}"
+            );
+            self.recorder
+                .warning(events::pod_ref(pod), "MountOptionsIgnored", text);
+        }
+    }
+
+    /// Reports that the size of a volume is not enforced.
+    fn report_size_not_enforced(&self, bound: &BoundClaim, path: &Path) {
+        let text = format!(
+            "the size of volume {} is not enforced: the file system of {} on node {} has no project quotas",
+            bound.volume.metadata.name,
+            path.parent().unwrap_or(path).display(),
+            self.node_name
+        );
+        let claim = ObjectRef::new(known::persistentvolumeclaims(), &bound.claim.metadata);
+        self.recorder.normal(claim, "VolumeSizeNotEnforced", text);
+    }
+
+    /// Brings the volume of a claim up to date while its pod runs.
+    pub(super) async fn refresh_claim(
+        &self,
+        context: &VolumeContext<'_>,
+        volume: &Volume,
+    ) -> Result<(), VolumeError> {
+        let Some((source, is_ephemeral)) = claim_of(context.pod, volume) else {
+            return Ok(());
+        };
+        let bound =
+            claims::get_bound_claim(&self.client, context.pod, &source.claim_name, is_ephemeral)
+                .await?;
+        if let Some(csi) = bound.volume.csi_volume(source.read_only) {
+            self.csi.refresh(context, &csi).await?;
+        }
+        let (pod, read_only) = (context.pod, source.read_only);
+        let expanded = self.expand(pod, &bound, read_only).await;
+        // The future is boxed because it is large.
+        let shared = Box::pin(self.expand_shared_volume(pod, &bound, read_only)).await;
+        if let Err(e) = expanded.and(shared) {
+            let name = &bound.volume.metadata.name;
+            let e = e.with_step("NodeExpandVolume.NodeExpandVolume", name);
+            self.report_resize(
+                context.pod,
+                &bound,
+                true,
+                "VolumeResizeFailed",
+                &error_chain(&e),
+            );
+        }
+        if let Some(local) = bound
+            .volume
+            .spec
+            .local
+            .as_ref()
+            .filter(|_| bound.volume.is_provisioned_by_kontiki())
+        {
+            // The volume's size may have changed.
+            self.track_usage(context.pod, volume, &bound, &local.path, source.read_only);
+        }
+        Ok(())
+    }
+
+    /// Grows the file system of a volume that the control plane has expanded, and updates the claim's status.
+    async fn expand(
+        &self,
+        pod: &Pod,
+        bound: &BoundClaim,
+        read_only: bool,
+    ) -> Result<(), VolumeError> {
+        let BoundClaim { claim, volume } = bound;
+        let (new, old) = (&volume.spec.capacity, &claim.status.capacity);
+        let Some(size) =
+            storage_quantity(new).filter(|new| storage_quantity(old).is_none_or(|old| *new > old))
+        else {
+            return Ok(());
+        };
+        let status = claim.status.allocated_resource_statuses.get("storage");
+        let is_pending = status.map_or_else(
+            || has_condition(&claim.status.conditions, "FileSystemResizePending"),
+            |s| NODE_RESIZE_STATES.contains(&s.as_str()),
+        );
+        if !is_pending {
+            return Ok(());
+        }
+        let name = &volume.metadata.name;
+        if read_only {
+            let text = format!(
+                "MountVolume.NodeExpandVolume failed for volume {name:?} requested read-only file system"
+            );
+            self.report_resize(pod, bound, true, "FileSystemResizeFailed", &text);
+            return Ok(());
+        }
+        if let Err(e) = self.expand_file_system(pod, volume, size.units()).await {
+            let VolumeError::Driver(cause) = &e else {
+                return Err(e);
+            };
+            if let Some(status) = expansion_error::status_patch(bound, cause, Timestamp::now()) {
+                self.patch_claim_status(bound, status).await?;
+            }
+            if !expansion_error::is_refusal(cause) {
+                return Err(e);
+            }
+            let e = e.with_step("NodeExpandVolume.NodeExpandVolume", name);
+            self.report_resize(pod, bound, true, "VolumeResizeFailed", &error_chain(&e));
+            return Ok(());
+        }
+        self.expanded_sizes.set(name, size);
+        self.report_expanded(pod, bound);
+        let others = claim.status.conditions.iter();
+        let others: Vec<&Value> = others
+            .filter(|c| !RESIZE_CONDITIONS.contains(&text_of(c, "type")))
+            .collect();
+        let status = json!({
+            "capacity": {"storage": new.get("storage")},
+            "allocatedResourceStatuses": {"storage": null},
+            "conditions": others,
+        });
+        self.patch_claim_status(bound, status).await
+    }
+
+    async fn patch_claim_status(
+        &self,
+        bound: &BoundClaim,
+        status: Value,
+    ) -> Result<(), VolumeError> {
+        let (resource, metadata) = (known::persistentvolumeclaims(), &bound.claim.metadata);
+        let mut patch = json!({"metadata": {"resourceVersion": metadata.resource_version}});
+        patch["status"] = status;
+        let key = (&*metadata.namespace, &*metadata.name);
+        let patched = self
+            .client
+            .patch(resource, key, "status", PatchKind::Merge, &patch);
+        let patched = patched.await.map(drop);
+        patched.map_err(|e| VolumeError::Api("the status of the claim", e))
+    }
+
+    async fn expand_file_system(
+        &self,
+        pod: &Pod,
+        volume: &PersistentVolume,
+        size_bytes: i64,
+    ) -> Result<(), VolumeError> {
+        if let Some(csi) = volume.csi_volume(false) {
+            return self.csi.expand(pod, &csi, size_bytes).await.map(drop);
+        }
+        match &volume.spec.local {
+            Some(local) if volume.is_provisioned_by_kontiki() => {
+                self.local.apply_size_limit(volume, local).await.map(drop)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn report_expanded(&self, pod: &Pod, bound: &BoundClaim) {
+        let text = format!(
+            "MountVolume.NodeExpandVolume succeeded for volume {:?} {}",
+            bound.volume.metadata.name, self.node_name
+        );
+        self.report_resize(pod, bound, false, "FileSystemResizeSuccessful", &text);
+    }
+
+    /// Records an event about an expansion for both the pod and the claim.
+    fn report_resize(
+        &self,
+        pod: &Pod,
+        bound: &BoundClaim,
+        is_warning: bool,
+        reason: &str,
+        text: &str,
+    ) {
+        let claim = ObjectRef::new(known::persistentvolumeclaims(), &bound.claim.metadata);
+        for object in [events::pod_ref(pod), claim] {
+            if is_warning {
+                self.recorder.warning(object, reason, text);
+            } else {
+                self.recorder.normal(object, reason, text);
+            }
+        }
+    }
+}
+
+fn text_of<'a>(condition: &'a Value, key: &str) -> &'a str {
+    text(condition, &[key])
+}
+
+fn has_condition(conditions: &[Value], kind: &str) -> bool {
+    let mut matching = conditions.iter().filter(|c| text_of(c, "type") == kind);
+    matching.any(|c| text_of(c, "status") == "True")
+}

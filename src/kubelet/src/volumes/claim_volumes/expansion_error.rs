@@ -1,0 +1,54 @@
+//! Plans the status of a claim whose CSI driver has failed to expand the volume on the node, as upstream's `NodeExpander` writes it. No I/O.
+
+use jiff::Timestamp;
+use kontiki_api::object::{text, time_text};
+use serde_json::{Value, json};
+use tonic::Code;
+
+use crate::volumes::claims::{BoundClaim, storage_quantity};
+use crate::volumes::csi::DriverError;
+
+const CONDITION: &str = "NodeResizeError";
+/// The codes with which a driver refuses the new size.
+const INFEASIBLE_CODES: [Code; 3] = [Code::InvalidArgument, Code::OutOfRange, Code::NotFound];
+
+/// Whether the driver refuses the new size, or any expansion of a volume in use. Pods get the volume in its old size then.
+///
+/// Upstream's kubelet fails the mount for a refused size. The resizer requests that size again at once, so the pod would never start.
+pub(super) fn is_refusal(error: &DriverError) -> bool {
+    matches!(error, DriverError::Failed { code, .. } if *code == Code::FailedPrecondition || INFEASIBLE_CODES.contains(code))
+}
+
+/// The merge patch for the claim's status; `None` if the driver may still succeed, or if the status has the error already.
+///
+/// `NodeResizeInfeasible` makes the external resizer responsible for the expansion again.
+pub(super) fn status_patch(
+    bound: &BoundClaim,
+    error: &DriverError,
+    now: Timestamp,
+) -> Option<Value> {
+    let (DriverError::Failed { code, .. }, true) = (error, error.is_final()) else {
+        return None;
+    };
+    let (claim, status) = (&bound.claim, &bound.claim.status);
+    // Old resizers write no state, and would never reset it.
+    status.allocated_resource_statuses.get("storage")?;
+    let has_new_request = storage_quantity(&claim.spec.resources.requests)
+        .is_some_and(|request| Some(request) != storage_quantity(&bound.volume.spec.capacity));
+    let is_infeasible = has_new_request || INFEASIBLE_CODES.contains(code);
+    let message = format!("failed to expand pvc with {error}");
+    let (earlier, mut conditions): (Vec<&Value>, Vec<&Value>) = status
+        .conditions
+        .iter()
+        .partition(|c| text(c, &["type"]) == CONDITION);
+    if !is_infeasible && earlier.iter().any(|c| text(c, &["message"]) == message) {
+        return None;
+    }
+    let condition = json!({"type": CONDITION, "status": "True", "lastTransitionTime": time_text(now), "message": message});
+    conditions.push(&condition);
+    let mut patch = json!({"conditions": conditions});
+    if is_infeasible {
+        patch["allocatedResourceStatuses"] = json!({"storage": "NodeResizeInfeasible"});
+    }
+    Some(patch)
+}

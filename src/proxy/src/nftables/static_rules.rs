@@ -1,0 +1,427 @@
+//! Generates the static part of the service proxy's nftables table: hooks, rejection of packets that no Service accepts, masquerading, and
+//! the declarations of the sets and maps for Services. No I/O.
+
+use std::collections::BTreeSet;
+
+use kontiki_base::IpFamily;
+use kontiki_host::nft::elements::{Element, Field, Value};
+use kontiki_host::nft::{self, NEIGHBOUR_DISCOVERY};
+
+use super::endpoint_chain::ClientScope;
+use super::{NftScript, NftablesConfig, cloud_metadata};
+use crate::plan::Protocol;
+
+/// The table that suppresses ARP for Service addresses.
+pub(super) const ARP_TABLE: &str = "arp kontiki-proxy";
+/// The bit of the packet mark for masquerading, as in upstream.
+const MASQUERADE_MARK: &str = "0x00004000";
+/// The chain that sets this bit.
+pub(super) const MARK_MASQUERADE_CHAIN: &str = "mark-masquerade";
+
+/// The map of Service addresses to the chain that chooses an endpoint.
+pub(super) const SERVICE_IPS: &str = "service-ips";
+/// Like [`SERVICE_IPS`], for node ports.
+pub(super) const NODE_PORTS: &str = "node-ports";
+/// The map for clients outside of the cluster with `externalTrafficPolicy: Local`.
+pub(super) const OUTSIDE_IPS: &str = "outside-ips";
+/// Like [`OUTSIDE_IPS`], for node ports.
+pub(super) const OUTSIDE_NODE_PORTS: &str = "outside-node-ports";
+/// Addresses outside of the Service range without endpoints. Packets to unknown addresses in the range are always rejected.
+pub(super) const REFUSED_IPS: &str = "refused-ips";
+/// Like [`REFUSED_IPS`], for node ports.
+pub(super) const REFUSED_NODE_PORTS: &str = "refused-node-ports";
+/// The map from Service address, port and endpoint number to an endpoint. Each protocol has its own map, because nft 1.0 cannot parse the
+/// declaration of a shared map.
+pub(super) fn endpoints_map_name(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Tcp => "tcp-endpoints",
+        Protocol::Udp => "udp-endpoints",
+        Protocol::Sctp => "sctp-endpoints",
+    }
+}
+
+/// Like [`endpoints_map_name`], for node ports.
+pub(super) fn node_port_endpoints_map_name(protocol: Protocol) -> &'static str {
+    match protocol {
+        Protocol::Tcp => "tcp-node-port-endpoints",
+        Protocol::Udp => "udp-node-port-endpoints",
+        Protocol::Sctp => "sctp-node-port-endpoints",
+    }
+}
+
+/// Service addresses with `loadBalancerSourceRanges`.
+pub(super) const SOURCE_RESTRICTED_IPS: &str = "limited-ips";
+/// The allowed source ranges of the addresses in [`SOURCE_RESTRICTED_IPS`].
+pub(super) const ALLOWED_SOURCES: &str = "sources";
+/// The load balancer addresses that are assigned to the node. Host ports are not reachable on them.
+pub(super) const ASSIGNED_LB_IPS: &str = "held-ips";
+/// Service addresses that IPVS balances.
+pub(super) const IPVS_SERVICES: &str = "ipvs-services";
+/// The chain for packets that IPVS handles.
+pub(super) const IPVS_CHAIN: &str = "by-ipvs";
+/// Pairs of equal source and destination address, for pods that connect to themselves through a Service.
+pub(super) const HAIRPIN: &str = "hairpin";
+/// Service addresses and ports that the node itself listens on.
+const LOCAL_VIPS: &str = "local-vips";
+/// TCP ports of the node's components (not `hostPort`s of pods), which Services cannot use.
+const HOST_PORTS: &str = "host-ports";
+
+const PORT_KEY: &str = "meta l4proto . th dport";
+/// The type of [`PORT_KEY`].
+const PORT_KEY_TYPE: &str = "inet_proto . inet_service";
+
+fn address_key(config: &NftablesConfig) -> String {
+    format!("{} daddr . {PORT_KEY}", config.nft_family())
+}
+
+/// The declaration of a set or map for Services.
+pub(super) struct ElementSet {
+    pub(super) kind: &'static str,
+    pub(super) name: &'static str,
+    declaration: String,
+}
+
+/// All sets and maps for Services.
+pub(super) fn element_sets(config: &NftablesConfig) -> Vec<ElementSet> {
+    let (ip, address) = (config.nft_family(), nft::address_type(config.family()));
+    let frontend = format!("{address} . {PORT_KEY_TYPE}");
+    let set = |name, key: &str| ("set", name, format!("type {key};"));
+    let verdicts = |name, key: &str| ("map", name, format!("type {key} : verdict;"));
+    let fixed = [
+        verdicts(SERVICE_IPS, &frontend),
+        verdicts(NODE_PORTS, PORT_KEY_TYPE),
+        verdicts(OUTSIDE_IPS, &frontend),
+        verdicts(OUTSIDE_NODE_PORTS, PORT_KEY_TYPE),
+        set(REFUSED_IPS, &frontend),
+        set(REFUSED_NODE_PORTS, PORT_KEY_TYPE),
+        set(SOURCE_RESTRICTED_IPS, &frontend),
+        set(
+            ALLOWED_SOURCES,
+            &format!("{frontend} . {address}; flags interval"),
+        ),
+        set(IPVS_SERVICES, &frontend),
+        set(HAIRPIN, &format!("{address} . {address}")),
+        set(ASSIGNED_LB_IPS, address),
+    ];
+    let mut sets: Vec<ElementSet> = fixed
+        .into_iter()
+        .map(|(kind, name, declaration)| ElementSet {
+            kind,
+            name,
+            declaration,
+        })
+        .collect();
+    for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
+        let port = format!("{} dport", protocol.name());
+        let number = "numgen random mod 2";
+        let map = |name, key: String| ElementSet {
+            kind: "map",
+            name,
+            declaration: format!("typeof {key} . {number} : {ip} daddr . {port};"),
+        };
+        sets.push(map(
+            endpoints_map_name(protocol),
+            format!("{ip} daddr . {port}"),
+        ));
+        sets.push(map(node_port_endpoints_map_name(protocol), port.clone()));
+    }
+    sets
+}
+
+/// The empty chain that identifies the layout of the table. Increment the number when hooks or declarations change.
+pub(super) fn layout_version_chain(config: &NftablesConfig) -> &'static str {
+    if config.with_ipvs {
+        "layout-2-ipvs"
+    } else {
+        "layout-2"
+    }
+}
+
+/// A chain of the static part.
+struct Chain {
+    name: &'static str,
+    /// The hook of a base chain; empty for regular chains.
+    hook: &'static str,
+    rules: Vec<String>,
+}
+
+fn chain(name: &'static str, hook: &'static str, rules: &[&str]) -> Chain {
+    Chain {
+        name,
+        hook,
+        rules: rules.iter().map(|&r| r.to_owned()).collect(),
+    }
+}
+
+/// Matches packets to the addresses that serve node ports: the node's addresses, except loopback and Service addresses.
+fn node_port_address_match(config: &NftablesConfig) -> String {
+    let (ip, cidr) = (config.nft_family(), config.service_cidr);
+    let loopback = config.family().loopback();
+    format!(
+        "fib daddr type local {ip} daddr != {{ {loopback}, {cidr} }} {ip} daddr != @{ASSIGNED_LB_IPS}"
+    )
+}
+
+fn chains(config: &NftablesConfig) -> Vec<Chain> {
+    let (ip, cidr, by_address) = (
+        config.nft_family(),
+        config.service_cidr,
+        address_key(config),
+    );
+    let node_port_address = node_port_address_match(config);
+    // With `meta l4proto` in the key of an interval set, nft 1.0.6 emits a byte-order conversion for a single byte, which newer kernels
+    // refuse.
+    let by_address_and_source = format!("{ip} daddr . ct protocol . th dport . {ip} saddr");
+    // The ports of the node's own components and the Service addresses that the node itself listens on take precedence over all Services.
+    let exceptions = [
+        format!("{by_address} @{LOCAL_VIPS} accept"),
+        format!("{PORT_KEY} @{HOST_PORTS} {ip} daddr != {cidr} fib daddr type local accept"),
+        format!(
+            "{by_address} @{SOURCE_RESTRICTED_IPS} {by_address_and_source} != @{ALLOWED_SOURCES} drop"
+        ),
+    ];
+    let nat = |name, hook, jumps: &[String]| Chain {
+        name,
+        hook,
+        rules: exceptions.iter().chain(jumps).cloned().collect(),
+    };
+    let from_outside = match config.cluster_cidr {
+        Some(pods) => format!("{ip} saddr != {pods} jump outside"),
+        None => "jump outside".to_owned(),
+    };
+    let icmp = match config.family() {
+        IpFamily::V4 => "icmp",
+        IpFamily::V6 => "icmpv6",
+    };
+    let original_destination =
+        format!("ct original {ip} daddr . ct protocol . ct original proto-dst");
+    let jump_services = "jump services".to_owned();
+    let mut static_chains = vec![
+        chain(layout_version_chain(config), "", &[]),
+        chain(
+            MARK_MASQUERADE_CHAIN,
+            "",
+            &[&format!("meta mark set meta mark or {MASQUERADE_MARK}")],
+        ),
+        chain(
+            "refuse",
+            "",
+            &[
+                "meta l4proto tcp reject with tcp reset",
+                &format!("reject with {icmp} type port-unreachable"),
+            ],
+        ),
+        chain(
+            "outside",
+            "",
+            &[
+                &format!("{by_address} vmap @{OUTSIDE_IPS}"),
+                &format!("{node_port_address} {PORT_KEY} vmap @{OUTSIDE_NODE_PORTS}"),
+            ],
+        ),
+        chain(
+            "services",
+            "",
+            &[
+                &format!("{by_address} vmap @{SERVICE_IPS}"),
+                &format!("{node_port_address} {PORT_KEY} vmap @{NODE_PORTS}"),
+            ],
+        ),
+        Chain {
+            name: "unserved",
+            hook: "",
+            rules: rejection_rules(config, &node_port_address),
+        },
+        nat(
+            "nat-prerouting",
+            "nat hook prerouting priority -100",
+            &[from_outside, jump_services.clone()],
+        ),
+        nat(
+            "nat-output",
+            "nat hook output priority -100",
+            &[jump_services],
+        ),
+        chain(
+            "nat-postrouting",
+            "nat hook postrouting priority 100",
+            &[
+                // A pod that connects to itself through a Service would otherwise answer directly.
+                &format!("{ip} saddr . {ip} daddr @{HAIRPIN} masquerade fully-random"),
+                &format!("meta mark & {MASQUERADE_MARK} == 0 return"),
+                &format!("meta mark set meta mark xor {MASQUERADE_MARK}"),
+                "masquerade fully-random",
+            ],
+        ),
+        chain(
+            "filter-input",
+            "filter hook input priority -10",
+            &["jump unserved"],
+        ),
+        chain(
+            "filter-forward",
+            "filter hook forward priority -10",
+            &["jump unserved"],
+        ),
+        chain(
+            "filter-output",
+            "filter hook output priority -10",
+            &[
+                // Applies while the DNS server restarts: clients retry if there is no response, but give up after a rejection.
+                &format!(
+                    "{icmp} type destination-unreachable {icmp} code port-unreachable {original_destination} @{LOCAL_VIPS} drop"
+                ),
+                "jump unserved",
+            ],
+        ),
+    ];
+    if config.with_ipvs {
+        let mark = ClientScope::AllMasqueradeNonPods
+            .masquerade_mark_rule(config)
+            .into_iter();
+        static_chains.push(Chain {
+            name: IPVS_CHAIN,
+            hook: "",
+            rules: mark.collect(),
+        });
+        // IPVS consumes its packets at priority 99, so the packets that remain belong to no virtual service.
+        let unknown = format!(
+            "ct direction original {ip} daddr {cidr} {by_address} != @{LOCAL_VIPS} goto refuse"
+        );
+        static_chains.push(chain(
+            "left-by-ipvs",
+            "filter hook input priority 101",
+            &[&unknown],
+        ));
+    }
+    static_chains
+}
+
+/// The rules that reject packets without a Service. At this point, all other packets have been translated, or are handled by IPVS.
+fn rejection_rules(config: &NftablesConfig, node_port_address: &str) -> Vec<String> {
+    let (ip, cidr, by_address) = (
+        config.nft_family(),
+        config.service_cidr,
+        address_key(config),
+    );
+    let mut rules = vec![
+        // Responses to the node's local Service addresses have such an address as destination.
+        "ct direction reply return".to_owned(),
+        format!("{by_address} @{REFUSED_IPS} goto refuse"),
+        format!("{PORT_KEY} @{REFUSED_NODE_PORTS} {node_port_address} goto refuse"),
+        format!("{ip} daddr @{ASSIGNED_LB_IPS} goto refuse"),
+    ];
+    if config.family() == IpFamily::V6 {
+        // Neighbours must be able to check that load balancer addresses are still reachable.
+        rules.insert(0, format!("{NEIGHBOUR_DISCOVERY} return"));
+    }
+    let mut unknown = format!("{ip} daddr {cidr} {by_address} != @{LOCAL_VIPS}");
+    if config.with_ipvs {
+        // Established connections continue after their Service was removed.
+        unknown += &format!(" ct state != established {by_address} != @{IPVS_SERVICES}");
+    }
+    rules.push(unknown + " goto refuse");
+    rules
+}
+
+/// Suppresses ARP responses for Service addresses, and ARP requests with them as source. The kernel answers for all local addresses on every
+/// link, and with IPVS all Service addresses are local.
+fn write_arp(config: &NftablesConfig, out: &mut NftScript) {
+    let cidr = config.service_cidr;
+    for verb in ["add", "delete", "add"] {
+        out.push_line(&format!("{verb} table {ARP_TABLE}"));
+    }
+    for (hook, rule) in [
+        (
+            "input",
+            format!("arp operation request arp daddr ip {cidr} drop"),
+        ),
+        (
+            "output",
+            format!("arp saddr ip {cidr} arp saddr ip set 0.0.0.0"),
+        ),
+    ] {
+        out.push_line(&format!(
+            "add chain {ARP_TABLE} {hook} {{ type filter hook {hook} priority 0; policy accept; }}"
+        ));
+        out.push_line(&format!("add rule {ARP_TABLE} {hook} {rule}"));
+    }
+}
+
+/// The names of all chains, sets and maps of the static part.
+pub(super) fn static_object_names(config: &NftablesConfig) -> BTreeSet<&'static str> {
+    let chains = chains(config);
+    let chains = chains.iter().map(|c| c.name);
+    let element_sets = element_sets(config).into_iter().map(|h| h.name);
+    chains
+        .chain(element_sets)
+        .chain([LOCAL_VIPS, HOST_PORTS])
+        .collect()
+}
+
+/// Writes the static part of the table. With `is_new` an existing table is deleted first.
+pub(super) fn write(config: &NftablesConfig, is_new: bool, out: &mut NftScript) {
+    if is_new {
+        // `delete` fails if the table does not exist, so it is added first.
+        for verb in ["add", "delete", "add"] {
+            let command = format!("{verb} table {}", out.table);
+            out.push_line(&command);
+        }
+    }
+    // IPv6 needs no ARP table: it answers only for the addresses of the link that receives the solicitation.
+    if config.family() == IpFamily::V4 {
+        write_arp(config, out);
+    }
+    cloud_metadata::write(config, out);
+    for ElementSet {
+        kind,
+        name,
+        declaration,
+    } in element_sets(config)
+    {
+        out.push_command("add", kind, &format!("{name} {{ {declaration} }}"));
+    }
+    let declarations = [
+        (
+            LOCAL_VIPS,
+            format!(
+                "type {} . {PORT_KEY_TYPE};",
+                nft::address_type(config.family())
+            ),
+        ),
+        (HOST_PORTS, format!("type {PORT_KEY_TYPE};")),
+    ];
+    for (name, declaration) in declarations {
+        out.push_command("add", "set", &format!("{name} {{ {declaration} }}"));
+        out.push_command("flush", "set", name);
+    }
+    out.add_elements(&static_elements(config));
+    let chains = chains(config);
+    for chain in &chains {
+        let declaration = if chain.hook.is_empty() {
+            chain.name.to_owned()
+        } else {
+            format!("{} {{ type {}; policy accept; }}", chain.name, chain.hook)
+        };
+        out.push_command("add", "chain", &declaration);
+        out.push_command("flush", "chain", chain.name);
+    }
+    for chain in &chains {
+        out.add_rules(chain.name, &chain.rules);
+    }
+}
+
+fn static_elements(config: &NftablesConfig) -> Vec<Element> {
+    let field = |p: Protocol| Field::Protocol(p.number());
+    let vips = config.local_vips.iter().map(|v| Element {
+        set: LOCAL_VIPS.into(),
+        key: vec![Field::Ip(v.ip), field(v.protocol), Field::Port(v.port)],
+        value: Value::None,
+    });
+    let ports = config.host_ports.iter().map(|port| Element {
+        set: HOST_PORTS.into(),
+        key: vec![field(Protocol::Tcp), Field::Port(*port)],
+        value: Value::None,
+    });
+    vips.chain(ports).collect()
+}

@@ -1,0 +1,48 @@
+//! Tests that the service proxy blocks pods from the cloud's metadata service, in network namespaces.
+
+use std::io::ErrorKind;
+use std::net::Ipv4Addr;
+
+use kontiki_proxy::ProxyConfig;
+use kontiki_reconcile::fake::FakeApi;
+
+use crate::cluster::{TestProxy, config};
+use crate::node::{TIMEOUT, TestNode, start_server, tcp_request, udp_request};
+
+const METADATA: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
+
+#[test]
+fn the_metadata_service_is_blocked_for_pods_by_default() {
+    let (test_node, api) = (TestNode::new(), FakeApi::default());
+    test_node
+        .external
+        .ip("addr add 169.254.169.254/32 dev eth0");
+    test_node
+        .external
+        .ip("route add 10.244.0.0/24 via 192.0.2.1");
+    for port in [53, 80] {
+        start_server(&test_node.external, "cloud", METADATA, port);
+    }
+    let request =
+        |port: u16| tcp_request(&test_node.pods[0], &format!("{METADATA}:{port}"), TIMEOUT);
+
+    let proxy = TestProxy::start(&test_node, &api);
+    let refused = request(80).expect_err("pods are blocked from the metadata service");
+    assert_eq!(refused.kind(), ErrorKind::HostUnreachable);
+    assert!(tcp_request(&test_node.node, "169.254.169.254:80", TIMEOUT).is_ok());
+    // On some clouds the DNS server has the same address.
+    assert!(request(53).is_ok());
+    assert!(udp_request(&test_node.pods[0], "169.254.169.254:53", TIMEOUT).is_ok());
+    proxy.stop();
+    assert!(
+        request(80).is_err(),
+        "the rule stays after the proxy has stopped"
+    );
+
+    let with_access = ProxyConfig {
+        allows_metadata_access: true,
+        ..config()
+    };
+    let _proxy = TestProxy::start_with(with_access, &test_node, &api);
+    assert!(request(80).is_ok());
+}

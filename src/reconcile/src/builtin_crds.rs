@@ -1,0 +1,153 @@
+//! [`DefinitionBundle`]: CustomResourceDefinitions that are built into Kontiki and installed through the API. Definitions of the same names
+//! that a user installs take precedence.
+
+mod description;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_api::object::{name, text};
+use kontiki_api::{Resource, catalogue};
+use kontiki_base::{Backoff, Tasks, error_chain};
+use serde_json::Value;
+
+use crate::api::{Api, CallError, PatchKind};
+use crate::client::Client;
+
+const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// The field manager of the definitions. With it, `kubectl apply --server-side` replaces them without conflicts.
+const MANAGER: &str = "kubectl";
+/// The marker in the version of Kontiki's own definitions. A number follows it.
+const VERSION_MARKER: &str = "+kontiki.";
+
+/// The definitions of one API group.
+#[derive(Debug)]
+pub struct DefinitionBundle {
+    /// The API group.
+    pub group: &'static str,
+    /// The categories of all its resources, for `kubectl get`.
+    pub categories: &'static [&'static str],
+    /// The URL of the API's upstream project, for the approval annotation that definitions in `k8s.io` groups require.
+    pub api_approval_url: &'static str,
+    /// The name of the version annotation. The upstream project's definitions have it too, so installing them overwrites it.
+    pub version_annotation: &'static str,
+    /// The value of the version annotation, as in `v1.6.0+kontiki.1`. Definitions with another value of this form are replaced.
+    pub version: &'static str,
+    /// The resources, in the format that `definitions/description.rs` explains.
+    pub definition_source: &'static str,
+}
+
+impl DefinitionBundle {
+    /// The definitions, by their order in the description.
+    ///
+    /// # Panics
+    /// The description is malformed.
+    pub fn definitions(&self) -> Vec<Value> {
+        description::definitions(self)
+    }
+
+    /// Installs the definitions that are missing or outdated, and then creates `class`, a cluster-scoped custom object such as a
+    /// GatewayClass, unless it exists. Retries until the task group stops.
+    pub fn install(
+        &'static self,
+        client: Client,
+        class: (&'static Resource, Value),
+        tasks: &Tasks,
+    ) {
+        let token = tasks.token().clone();
+        let install = async move {
+            let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
+            // The definitions are served a moment after they were written.
+            while let Err(e) = self.try_install(&client, &class).await {
+                let (group, error) = (self.group, error_chain(&e));
+                tracing::debug!(group, error, "the definitions are not installed yet");
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+        };
+        tasks.spawn_transient(format!("definitions-{}", self.group), async move {
+            if !token.is_cancelled() {
+                token.run_until_cancelled(install).await;
+            }
+        });
+    }
+
+    async fn try_install(
+        &self,
+        client: &Client,
+        (resource, class): &(&'static Resource, Value),
+    ) -> Result<(), CallError> {
+        self.apply(client.api()).await?;
+        match client.create(resource, "", class).await {
+            Err(e) if !e.is_already_exists() => Err(e),
+            _ => Ok(()),
+        }
+    }
+
+    async fn apply(&self, api: &Arc<dyn Api>) -> Result<(), CallError> {
+        let client = Client::new(api.clone(), MANAGER);
+        let resource =
+            catalogue::by_name("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+        let resource = resource.expect("the resource is in the catalogue");
+        for definition in self.definitions() {
+            let name = name(&definition);
+            let present = match client.get::<Value>(resource, "", name).await {
+                Ok(present) => Some(present),
+                Err(e) if e.is_not_found() => None,
+                Err(e) => return Err(e),
+            };
+            if present.is_none_or(|p| self.is_outdated(&p)) {
+                let (key, kind) = (("", name), PatchKind::Apply);
+                client.patch(resource, key, "", kind, &definition).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether another version of Kontiki has installed this definition. Definitions that a user has installed are never replaced.
+    fn is_outdated(&self, definition: &Value) -> bool {
+        let version = text(
+            definition,
+            &["metadata", "annotations", self.version_annotation],
+        );
+        version != self.version && version.contains(VERSION_MARKER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const BUNDLE: DefinitionBundle = DefinitionBundle {
+        group: "example.k8s.io",
+        categories: &[],
+        api_approval_url: "https://example.com",
+        version_annotation: "release",
+        version: "v1.6.0+kontiki.1",
+        definition_source: "resource Widget widgets w,ws cluster v1*\n  spec!\n    rule it is fixed: self == oldSelf\n    size quantity\n",
+    };
+
+    #[test]
+    fn only_definitions_from_other_kontiki_versions_are_outdated() {
+        let with = |version: &str| json!({"metadata": {"annotations": {"release": version}}});
+        assert!(BUNDLE.is_outdated(&with("v1.5.0+kontiki.1")));
+        for version in [BUNDLE.version, "v1.4.0", "v1.7.0", ""] {
+            assert!(!BUNDLE.is_outdated(&with(version)), "{version}");
+        }
+    }
+
+    #[test]
+    fn validation_rules_and_several_short_names_are_generated() {
+        let spec = &BUNDLE.definitions()[0]["spec"];
+        assert_eq!(spec["names"]["shortNames"], json!(["w", "ws"]));
+        let schema = &spec["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
+        let rule = json!({"rule": "self == oldSelf", "message": "it is fixed"});
+        assert_eq!(schema["x-kubernetes-validations"], json!([rule]));
+        assert_eq!(
+            schema["properties"].as_object().map(serde_json::Map::len),
+            Some(1)
+        );
+    }
+}

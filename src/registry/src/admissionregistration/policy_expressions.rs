@@ -1,0 +1,276 @@
+//! Compiles the CEL expressions of admission policies: for validation when a policy is written, and for evaluation when it is loaded.
+//! Part of the API server; no I/O.
+
+use std::collections::BTreeMap;
+
+use kontiki_api::field::{Error, Path};
+use kontiki_api::object::{list, text};
+use kontiki_cel::{Declaration, Environment, EvaluationError, Program, Type, Value as CelValue};
+use serde_json::Value;
+
+use super::policy_variables::{ObjectTypes, base_environment, with_authorizer, with_variables};
+
+pub(super) type EvaluationResult<'a> = Result<CelValue<'a>, EvaluationError>;
+
+/// The compiled expressions of an admission policy.
+#[derive(Debug, Default)]
+pub struct PolicyExpressions {
+    pub(super) ignores_failures: bool,
+    pub(super) variables: Vec<Expression>,
+    /// The index of each variable, by its name `variables.<name>`.
+    pub(super) variable_indexes: BTreeMap<String, usize>,
+    pub(super) conditions: Vec<Expression>,
+    pub(super) validations: Vec<Validation>,
+    pub(super) annotations: Vec<Annotation>,
+    pub(super) mutations: Vec<Mutation>,
+}
+
+#[derive(Debug)]
+pub(super) struct Validation {
+    pub(super) expression: Expression,
+    pub(super) message: String,
+    pub(super) message_expression: Option<Expression>,
+    pub(super) reason: String,
+}
+
+#[derive(Debug)]
+pub(super) struct Annotation {
+    pub(super) key: String,
+    pub(super) expression: Expression,
+}
+
+#[derive(Debug)]
+pub(super) struct Mutation {
+    /// Whether the expression returns a JSON patch rather than an apply configuration.
+    pub(super) is_json_patch: bool,
+    pub(super) expression: Expression,
+}
+
+#[derive(Debug)]
+pub(super) struct Expression {
+    pub(super) source: String,
+    pub(super) program: Result<Program, String>,
+    /// The indexes of the variables that the expression reads. They are all defined earlier.
+    pub(super) needed_variables: Vec<usize>,
+}
+
+/// The compilation errors of a policy's expressions, by field path.
+pub(super) struct ExpressionErrors(BTreeMap<String, Error>);
+
+impl ExpressionErrors {
+    /// The error of the expression in this field.
+    pub(super) fn take(&mut self, at: &Path) -> Option<Error> {
+        self.0.remove(at.as_str())
+    }
+}
+
+/// Compiles expressions, and collects their errors.
+struct Compiler {
+    variable_indexes: BTreeMap<String, usize>,
+    errors: BTreeMap<String, Error>,
+}
+
+impl Compiler {
+    /// Compiles the expression in this field. Its result must have one of these types; an empty list allows any type.
+    fn compile(
+        &mut self,
+        environment: &Environment,
+        (source, at): (&str, Path),
+        result_types: &[Type],
+    ) -> Expression {
+        let program = match Program::compile(environment, source) {
+            Ok(program)
+                if result_types.is_empty() || result_types.contains(program.result_type()) =>
+            {
+                Ok(program)
+            }
+            Ok(program) => Err(wrong_type(result_types, program.result_type())),
+            Err(errors) => Err(format!("compilation failed: {errors}")),
+        };
+        if let Err(why) = &program {
+            let error = Error::invalid(&at, source, why.as_str());
+            self.errors.insert(at.as_str().to_owned(), error);
+        }
+        let read = program.iter().flat_map(Program::variables);
+        let needs = read.filter_map(|name| self.variable_indexes.get(name).copied());
+        Expression {
+            source: source.to_owned(),
+            needed_variables: needs.collect(),
+            program,
+        }
+    }
+}
+
+fn wrong_type(expected: &[Type], found: &Type) -> String {
+    match expected {
+        [kind] => format!("must evaluate to {kind} but got {found}"),
+        _ => {
+            let expected: Vec<String> = expected.iter().map(ToString::to_string).collect();
+            let expected = expected.join(" ");
+            format!("must evaluate to one of [{expected}] but got {found}")
+        }
+    }
+}
+
+/// Declares a variable of a policy by the type of its expression.
+pub(super) fn declare_policy_variable(
+    environment: &mut Environment,
+    name: &str,
+    program: Option<&Program>,
+) {
+    let kind = program.map_or(Type::Dyn, |program| program.result_type().clone());
+    environment.declare(name, Declaration::of_type(kind));
+}
+
+impl PolicyExpressions {
+    /// Compiles the expressions of a policy.
+    pub fn compile(policy: &Value) -> PolicyExpressions {
+        PolicyExpressions::compile_with_errors(policy).0
+    }
+
+    /// Compiles the expressions of a policy, and reports their errors as upstream does.
+    pub(super) fn compile_with_errors(policy: &Value) -> (PolicyExpressions, ExpressionErrors) {
+        let spec = policy.get("spec").unwrap_or(&Value::Null);
+        // Upstream trims some expressions in its errors.
+        let source_at = |item, key: &str, at: &Path| (text(item, &[key]), at.child(key));
+        let trimmed = |item, key: &str, at: &Path| (text(item, &[key]).trim(), at.child(key));
+        let items = |key: &'static str| {
+            let at = Path::new("spec").child(key);
+            let items = list(spec, &[key]).iter().enumerate();
+            items.map(move |(i, item)| (item, at.index(i)))
+        };
+        let mut compiler = Compiler {
+            variable_indexes: BTreeMap::new(),
+            errors: BTreeMap::new(),
+        };
+        // Messages cannot use `authorizer`, and match conditions cannot use `variables`.
+        let for_messages = base_environment(ObjectTypes::dynamic(spec));
+        let for_conditions = with_authorizer(for_messages.clone());
+        let mut for_messages = with_variables(for_messages, spec);
+        // The steps are the variables, validations, audit annotations and mutations.
+        let mut for_steps = with_variables(for_conditions.clone(), spec);
+        let conditions = items("matchConditions").map(|(condition, at)| {
+            let source_at = trimmed(condition, "expression", &at);
+            compiler.compile(&for_conditions, source_at, &[Type::Bool])
+        });
+        let conditions = conditions.collect();
+        let mut variables = Vec::new();
+        for (variable, at) in items("variables") {
+            let expression =
+                compiler.compile(&for_steps, source_at(variable, "expression", &at), &[]);
+            let name = format!("variables.{}", text(variable, &["name"]));
+            for environment in [&mut for_steps, &mut for_messages] {
+                declare_policy_variable(environment, &name, expression.program.as_ref().ok());
+            }
+            compiler.variable_indexes.insert(name, variables.len());
+            variables.push(expression);
+        }
+        let mut validations = Vec::new();
+        for (validation, at) in items("validations") {
+            let source_at = |key| source_at(validation, key, &at);
+            let has_message = !text(validation, &["messageExpression"]).trim().is_empty();
+            validations.push(Validation {
+                expression: compiler.compile(&for_steps, source_at("expression"), &[Type::Bool]),
+                message: text(validation, &["message"]).trim().to_owned(),
+                message_expression: has_message.then(|| {
+                    compiler.compile(
+                        &for_messages,
+                        source_at("messageExpression"),
+                        &[Type::String],
+                    )
+                }),
+                reason: text(validation, &["reason"]).to_owned(),
+            });
+        }
+        let annotations = items("auditAnnotations").map(|(annotation, at)| Annotation {
+            key: text(annotation, &["key"]).to_owned(),
+            expression: compiler.compile(
+                &for_steps,
+                trimmed(annotation, "valueExpression", &at),
+                &[Type::String, Type::Null],
+            ),
+        });
+        let annotations = annotations.collect();
+        let for_mutations = for_steps.with_patch_types();
+        let mutations = items("mutations").map(|(mutation, at)| {
+            let is_json_patch = text(mutation, &["patchType"]) == "JSONPatch";
+            let (key, kind) = if is_json_patch {
+                ("jsonPatch", Type::json_patch())
+            } else {
+                ("applyConfiguration", Type::apply_configuration())
+            };
+            let patch = mutation.get(key).unwrap_or(&Value::Null);
+            let source_at = trimmed(patch, "expression", &at.child(key));
+            Mutation {
+                is_json_patch,
+                expression: compiler.compile(&for_mutations, source_at, &[kind]),
+            }
+        });
+        let mutations = mutations.collect();
+        let expressions = PolicyExpressions {
+            ignores_failures: text(spec, &["failurePolicy"]) == "Ignore",
+            variables,
+            variable_indexes: compiler.variable_indexes,
+            conditions,
+            validations,
+            annotations,
+            mutations,
+        };
+        (expressions, ExpressionErrors(compiler.errors))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn wrong_expressions_have_upstreams_errors() {
+        let errors = |spec: Value| {
+            let (_, errors) = PolicyExpressions::compile_with_errors(&json!({"spec": spec}));
+            let errors = errors.0.values().map(ToString::to_string);
+            errors.collect::<Vec<_>>()
+        };
+        assert_eq!(
+            errors(json!({
+                "variables": [{"name": "a", "expression": "1"}],
+                "validations": [{"expression": "'x'"}, {"expression": "variables.nope"}],
+            })),
+            [
+                "spec.validations[0].expression: Invalid value: \"'x'\": must evaluate to bool but got string",
+                "spec.validations[1].expression: Invalid value: \"variables.nope\": compilation failed: ERROR: <input>:1:10: undefined field 'nope'\n | variables.nope\n | .........^",
+            ]
+        );
+        for spec in [
+            json!({"validations": [{"expression": "params.x"}]}),
+            json!({"validations": [{"expression": "true", "messageExpression": "authorizer.path('').check('get').reason()"}]}),
+            json!({"matchConditions": [{"expression": "variables.a"}], "variables": [{"name": "a", "expression": "true"}]}),
+        ] {
+            let errors = errors(spec);
+            assert!(
+                matches!(&errors[..], [one] if one.contains("undeclared reference")),
+                "{errors:?}"
+            );
+        }
+        let mutation = |patch: &str, expression: &str| {
+            let kind = if patch == "jsonPatch" {
+                "JSONPatch"
+            } else {
+                "ApplyConfiguration"
+            };
+            errors(json!({"mutations": [{"patchType": kind, patch: {"expression": expression}}]}))
+        };
+        assert_eq!(
+            mutation("jsonPatch", "[JSONPatch{op: 'test', path: '/a'}]"),
+            [""; 0]
+        );
+        assert_eq!(
+            mutation("applyConfiguration", "[JSONPatch{}]"),
+            [
+                "spec.mutations[0].applyConfiguration.expression: Invalid value: \"[JSONPatch{}]\": must evaluate to Object but got list(JSONPatch)"
+            ]
+        );
+    }
+}

@@ -1,0 +1,74 @@
+//! Computes the `fieldsV1` path element that identifies a list item, and recognizes atomic lists
+//! and maps. No I/O.
+
+use serde_json::Value;
+
+use crate::cursor::{ListType, SchemaCursor};
+
+/// Whether a list is atomic (owned as a whole). A list without a schema is atomic.
+pub(super) fn is_atomic_list(cursor: Option<SchemaCursor<'_>>) -> bool {
+    !cursor.is_some_and(|s| matches!(s.list_type(), ListType::Set | ListType::Map))
+}
+
+/// Whether an object is owned as a whole.
+pub(super) fn is_atomic_map(cursor: Option<SchemaCursor<'_>>) -> bool {
+    cursor.is_some_and(SchemaCursor::is_atomic_map)
+}
+
+/// The path element (called a *step* in this module) of this item in a list of type set or map.
+pub(super) fn item_step(list: SchemaCursor<'_>, item: &Value) -> Result<String, String> {
+    if list.list_type() == ListType::Set {
+        return match item {
+            Value::Null => {
+                Err("associative list without keys has an element that's an explicit null".into())
+            }
+            item => Ok(format!("v:{item}")),
+        };
+    }
+    let Value::Object(map) = item else {
+        let kind = if item.is_null() {
+            "a null element"
+        } else {
+            "non-map elements"
+        };
+        return Err(format!("associative list with keys may not have {kind}"));
+    };
+    let mut step = String::with_capacity(32);
+    step.push_str("k:{");
+    let mut last = None;
+    while let Some(key) = list
+        .map_keys()
+        .filter(|k| last.is_none_or(|l| *k > l))
+        .min()
+    {
+        let default = || {
+            list.items()
+                .and_then(|i| i.declared_property(key))
+                .and_then(SchemaCursor::default_value)
+        };
+        let value = map.get(key).or_else(default).ok_or_else(|| {
+            format!("associative list with keys has an element that omits key field \"{key}\" (and doesn't have default value)")
+        })?;
+        if last.is_some() {
+            step.push(',');
+        }
+        push_json(&mut step, &Value::from(key));
+        step.push(':');
+        push_json(&mut step, value);
+        last = Some(key);
+    }
+    step.push('}');
+    Ok(step)
+}
+
+fn push_json(text: &mut String, value: &Value) {
+    match value {
+        // A fast path without a serializer, as this runs for every list item of every write.
+        Value::String(s) if s.bytes().all(|b| b >= b' ' && b != b'"' && b != b'\\') => {
+            text.push('"');
+            text.push_str(s);
+            text.push('"');
+        }
+        other => text.push_str(&other.to_string()),
+    }
+}

@@ -1,0 +1,111 @@
+//! Merges an apply configuration into an object without changing `managedFields`, for mutating
+//! admission policies (upstream's `policy/mutating/patch`). No I/O.
+
+use serde_json::Value;
+
+use super::config::type_errors;
+use super::list_items::is_atomic_list;
+use super::merge::{drop_nulls, merge};
+use crate::cursor::SchemaCursor;
+use crate::schema::{Schema, Type};
+
+/// Merges a configuration into an object. Lists and maps are merged as in server-side apply.
+///
+/// # Errors
+/// The configuration does not match the schema, or contains an atomic list or object, whose
+/// replacement could lose data. The message is upstream's.
+pub fn merge_configuration(
+    schema: &Schema,
+    object: &Value,
+    configuration: &Value,
+) -> Result<Value, String> {
+    let cursor = SchemaCursor::root(schema);
+    if let Some(why) = type_errors(cursor, configuration) {
+        let step = "failed to convert patch object to typed object";
+        return Err(format!("{step}: {why}"));
+    }
+    let mut atomic = Vec::new();
+    find_atomic(cursor, configuration, "", &mut atomic);
+    if !atomic.is_empty() {
+        let paths = atomic.join(", ");
+        return Err(format!(
+            "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {paths}"
+        ));
+    }
+    let mut merged = merge(Some(cursor), Some(object), configuration);
+    drop_nulls(Some(cursor), &mut merged);
+    Ok(merged)
+}
+
+/// Collects the paths of atomic lists and objects.
+fn find_atomic(cursor: SchemaCursor<'_>, value: &Value, path: &str, found: &mut Vec<String>) {
+    match value {
+        Value::Object(fields) => {
+            if cursor.is_atomic_map() {
+                found.push(path.to_owned());
+            }
+            for (name, value) in fields {
+                if let Some(field_schema) = cursor.declared_property(name) {
+                    find_atomic(field_schema, value, &format!("{path}.{name}"), found);
+                }
+            }
+        }
+        Value::Array(items) if cursor.ty() == Type::Array => {
+            if is_atomic_list(Some(cursor)) {
+                found.push(path.to_owned());
+            }
+            for (i, item) in items.iter().enumerate() {
+                if let Some(items) = cursor.items() {
+                    find_atomic(items, item, &format!("{path}[{i}]"), found);
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::cursor::tests::workload_schema;
+
+    fn merged(configuration: &Value) -> Result<Value, String> {
+        let object = json!({
+            "metadata": {"labels": {"a": "1"}},
+            "spec": {"replicas": 1, "containers": [{"name": "a", "image": "i"}, {"name": "b"}]},
+        });
+        merge_configuration(&workload_schema(), &object, configuration)
+    }
+
+    #[test]
+    fn configurations_add_to_lists_and_maps() {
+        let configuration = json!({
+            "metadata": {"labels": {"b": "2"}},
+            "spec": {"replicas": null, "containers": [{"name": "a", "env": [{"name": "e"}]}]},
+        });
+        assert_eq!(
+            merged(&configuration),
+            Ok(json!({
+                "metadata": {"labels": {"a": "1", "b": "2"}},
+                "spec": {"containers": [{"name": "a", "image": "i", "env": [{"name": "e"}]}, {"name": "b"}]},
+            }))
+        );
+    }
+
+    #[test]
+    fn atomic_parts_are_not_changed() {
+        let refused = |configuration: Value| merged(&configuration).expect_err("refused");
+        let invalid = "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: ";
+        let containers = json!([{"name": "a", "args": ["x"]}]);
+        assert_eq!(
+            refused(json!({"spec": {"containers": containers, "nodeSelector": {"a": "b"}}})),
+            format!("{invalid}.spec.containers[0].args, .spec.nodeSelector")
+        );
+        assert_eq!(
+            refused(json!({"spec": {"nope": 1}})),
+            "failed to convert patch object to typed object: .spec.nope: field not declared in schema"
+        );
+    }
+}

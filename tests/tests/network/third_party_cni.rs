@@ -1,0 +1,87 @@
+//! Cluster test of `--cni none`: the node waits for the configuration of a third-party CNI plugin,
+//! and uses it. It runs in a lab (a local cluster of `kontiki lab`).
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use kontiki_containerd::pause;
+use kontiki_tests::lab::TestLab;
+use kontiki_tests::network_handle::{HostnameServer, NetworkHandle, Protocol};
+use kontiki_tests::wait;
+use serde_json::json;
+
+const DEADLINE: Duration = Duration::from_secs(60);
+const NODE: &str = "worker-1";
+const PORT: u16 = 8080;
+/// A bridge other than the default, so that it shows which plugin has connected a pod.
+const BRIDGE: &str = "foreign0";
+
+/// Runs a line of shell in the node.
+fn shell(lab: &TestLab, line: &str) -> Result<String> {
+    lab.run("exec", &[NODE, "--", "sh", "-c", line])
+}
+
+/// The Ready condition of the node.
+fn ready_condition(lab: &TestLab) -> Result<String> {
+    let condition = r#"{.status.conditions[?(@.type=="Ready")]['status','reason','message']}"#;
+    let condition = format!("jsonpath={condition}");
+    lab.kubectl("lab", &["get", "node", NODE, "-o", &condition])
+}
+
+#[test]
+fn a_node_without_the_built_in_pod_network_uses_the_installed_cni_plugin() -> Result<()> {
+    let lab = TestLab::start(1, &["--workers", "1"])?;
+    // Debian installs CNI plugins here; other installers use /opt/cni/bin.
+    let options = "{cni: none, cniBinDir: /usr/lib/cni}";
+    shell(
+        &lab,
+        &format!("echo '{options}' > /etc/kontiki/config.yaml"),
+    )?;
+    lab.run("restart", &[NODE])?;
+    wait::until(
+        "the node reports the missing network plugin",
+        DEADLINE,
+        || {
+            let output = ready_condition(&lab)?;
+            let why = "NetworkReady=false reason:NetworkPluginNotReady";
+            ensure!(output.starts_with("False KubeletNotReady"), "{output}");
+            ensure!(output.contains(why), "{output}");
+            Ok(())
+        },
+    )?;
+    let links = shell(&lab, "ip -brief link")?;
+    ensure!(
+        !links.contains("kontiki0"),
+        "the built-in bridge still exists: {links}"
+    );
+
+    let range = ["get", "node", NODE, "-o", "jsonpath={.spec.podCIDR}"];
+    let ipam = json!({"type": "host-local", "ranges": [[{"subnet": lab.kubectl("lab", &range)?}]]});
+    let bridge = json!({"type": "bridge", "bridge": BRIDGE, "isGateway": true, "ipam": ipam});
+    let list = json!({"cniVersion": "0.4.0", "name": "foreign", "plugins": [bridge]});
+    // Renamed into place, as installers do it.
+    let install =
+        format!("cd /etc/cni/net.d && echo '{list}' > .new && mv .new 10-foreign.conflist");
+    shell(&lab, &install)?;
+    wait::until("the node is ready", DEADLINE, || {
+        let output = ready_condition(&lab)?;
+        ensure!(output.starts_with("True"), "{output}");
+        Ok(())
+    })?;
+
+    let image = format!("--image={}", pause::IMAGE);
+    lab.kubectl("lab", &["run", "web", &image, "--image-pull-policy=Never"])?;
+    let node = lab.lab().host_pid(NODE)?;
+    let pod = wait::until("the pod has a network", DEADLINE, || {
+        let ip = ["get", "pod", "web", "-o", "jsonpath={.status.podIP}"];
+        let ip = lab.kubectl("lab", &ip)?.parse()?;
+        Ok((NetworkHandle::for_pod("web", node, ip)?, ip))
+    })?;
+    let _server = HostnameServer::start(&pod.0, PORT)?;
+    let server = NetworkHandle::for_process(NODE, node)?
+        .request_hostname(Protocol::Tcp, (pod.1, PORT).into())?;
+    ensure!(server == "web", "{server}");
+    let ports = shell(&lab, &format!("ip -brief link show master {BRIDGE}"))?;
+    ensure!(ports.contains("veth"), "{ports}");
+    Ok(())
+}
