@@ -1,14 +1,15 @@
 //! Forwards the calls of in-process components, such as the garbage collector, to extension API servers over HTTPS.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
-use http::{Method, StatusCode};
-use http_body_util::BodyExt;
+use http::{Method, Response, StatusCode};
+use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use kontiki_api::object::{list, text};
-use kontiki_api::{ApiError, Resource, Status};
+use kontiki_api::{ApiError, Reason, Resource, Status};
 use kontiki_reconcile::{CallError, ListPage, WatchEvent, WatchStream};
 use serde_json::Value;
 
@@ -17,8 +18,12 @@ use crate::aggregator::ExtensionRequest;
 use crate::api_services::ApiService;
 use crate::dispatch::resource_not_found;
 
-/// The maximum size of a watch event.
+/// The maximum size of a watch event. A larger one ends the watch with an error that requires a new list.
 const EVENT_BYTES_MAX: usize = 4 << 20;
+/// The maximum size of the body of a refused watch. A larger one is ignored.
+const REFUSAL_BYTES_MAX: usize = 64 << 10;
+/// How long the body of a refused watch may take. A slower one is ignored.
+const REFUSAL_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// A transient error. Unless `method` is GET, it tells the caller that the request may have taken effect.
 fn unavailable(reason: String, method: &Method) -> CallError {
@@ -34,11 +39,30 @@ fn error_from_response(status: StatusCode, body: &[u8]) -> CallError {
     match api_status.as_ref().and_then(Status::from_value) {
         Some(api_status) => CallError::Refused(ApiError(Box::new(api_status))),
         None if status == StatusCode::NOT_FOUND => CallError::Refused(resource_not_found()),
+        None if status == StatusCode::GONE => CallError::Refused(ApiError::new(
+            Reason::Gone,
+            format!("the extension server answered {status}"),
+        )),
         None => unavailable(
             format!("the extension server answered {status}"),
             &Method::POST,
         ),
     }
+}
+
+/// The error for a watch that was refused. The `Status` in the body says whether the resourceVersion has expired.
+async fn error_from_refused_watch<B>(response: Response<B>) -> CallError
+where
+    B: http_body::Body<Data = Bytes>,
+    B::Error: std::error::Error + Send + Sync + 'static,
+{
+    let status = response.status();
+    let reading = Limited::new(response.into_body(), REFUSAL_BYTES_MAX).collect();
+    let body = match tokio::time::timeout(REFUSAL_TIME_MAX, reading).await {
+        Ok(Ok(body)) => body.to_bytes(),
+        Ok(Err(_)) | Err(_) => Bytes::new(),
+    };
+    error_from_response(status, &body)
 }
 
 impl InProcessApi {
@@ -123,14 +147,17 @@ impl InProcessApi {
             .await;
         let response = response.map_err(|reason| unavailable(reason, &Method::GET))?;
         if !response.status().is_success() {
-            return Err(error_from_response(response.status(), b""));
+            return Err(error_from_refused_watch(response).await);
         }
         let events = Events {
             body: response.into_body(),
             buffer: BytesMut::new(),
         };
-        let events = futures::stream::unfold(events, |mut events| async move {
-            events.next().await.map(|event| (event, events))
+        let events = futures::stream::unfold(Some(events), |events| async move {
+            let mut events = events?;
+            let event = events.next().await?;
+            let has_ended = matches!(event, WatchEvent::Error(_));
+            Some((event, (!has_ended).then_some(events)))
         });
         Ok(events.boxed())
     }
@@ -143,23 +170,34 @@ struct Events {
 }
 
 impl Events {
-    /// The next event; `None` if the watch has ended or must be restarted.
+    /// The next event; `None` if the response has ended, so that a new watch can continue from the last event.
     async fn next(&mut self) -> Option<WatchEvent> {
         let mut searched = 0;
         loop {
             if let Some(end) = self.buffer[searched..].iter().position(|b| *b == b'\n') {
                 let line = self.buffer.split_to(searched + end + 1);
-                return parse_event(&line);
+                if line.iter().all(u8::is_ascii_whitespace) {
+                    searched = 0;
+                    continue;
+                }
+                return Some(parse_event(&line).unwrap_or_else(unreadable_event));
             }
             searched = self.buffer.len();
             if searched > EVENT_BYTES_MAX {
-                return None;
+                return Some(unreadable_event());
             }
             if let Ok(data) = self.body.frame().await?.ok()?.into_data() {
                 self.buffer.extend_from_slice(&data);
             }
         }
     }
+}
+
+/// The error for an event that is malformed or too large. A new watch would receive it again, so only a new list gets past it.
+fn unreadable_event() -> WatchEvent {
+    WatchEvent::Error(ApiError::expired(
+        "the extension server sent a watch event that cannot be read",
+    ))
 }
 
 fn parse_event(line: &[u8]) -> Option<WatchEvent> {
@@ -173,18 +211,35 @@ fn parse_event(line: &[u8]) -> Option<WatchEvent> {
         "BOOKMARK" => {
             WatchEvent::Bookmark(text(object, &["metadata", "resourceVersion"]).to_owned())
         }
+        "ERROR" => WatchEvent::Error(ApiError(Box::new(Status::from_value(object)?))),
         _ => return None,
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::Full;
+
     use super::*;
 
+    const EXPIRED: &str = r#"{"kind":"Status","status":"Failure","reason":"Expired","code":410}"#;
+
     #[test]
-    fn an_error_ends_a_watch() {
+    fn an_error_event_keeps_its_status() {
         let added = parse_event(br#"{"type":"ADDED","object":{"metadata":{"name":"a"}}}"#);
         assert!(matches!(added, Some(WatchEvent::Added(_))));
-        assert!(parse_event(br#"{"type":"ERROR","object":{"kind":"Status"}}"#).is_none());
+        let line = format!(r#"{{"type":"ERROR","object":{EXPIRED}}}"#);
+        let error = parse_event(line.as_bytes());
+        assert!(matches!(error, Some(WatchEvent::Error(e)) if e.reason() == Reason::Expired));
+    }
+
+    #[tokio::test]
+    async fn a_watch_that_is_refused_as_expired_keeps_its_reason() {
+        for (body, reason) in [(EXPIRED, Reason::Expired), ("too old", Reason::Gone)] {
+            let mut response = Response::new(Full::new(Bytes::from(body)));
+            *response.status_mut() = StatusCode::GONE;
+            let error = error_from_refused_watch(response).await;
+            assert_eq!(error.api_error().map(ApiError::reason), Some(reason));
+        }
     }
 }
