@@ -29,7 +29,7 @@ use crate::engine::{
 };
 use crate::flowcontrol::FlowControlRequest;
 use crate::kind::Kind;
-use crate::negotiate::{self, AcceptedMediaType};
+use crate::negotiate::{self, AcceptedMediaType, OfferedRepresentations};
 use crate::options::{DeleteOptions, WriteOptions, WriteVerb};
 use crate::request::{Query, ResourcePath};
 use crate::resource_metrics::ResourceMetrics;
@@ -228,12 +228,11 @@ impl Dispatcher {
             .extend(kind.options.deprecation_warning.map(str::to_owned));
         let is_stored = path.subresource.is_empty()
             || WritablePart::from_subresource(&path.subresource).is_some();
-        response.accepted_media_type = negotiate::negotiate(
-            request.accept,
-            query,
-            is_stored && kind.is_stored() || path.subresource == "scale",
-            kind.custom_resource().is_none(),
-        )?;
+        let offered = OfferedRepresentations {
+            has_tables: is_stored && kind.is_stored() || path.subresource == "scale",
+            has_protobuf: kind.custom_resource().is_none(),
+        };
+        response.accepted_media_type = negotiate::negotiate(request.accept, query, offered)?;
         let operation = Operation {
             engine: &self.engine,
             tokens: &self.tokens,

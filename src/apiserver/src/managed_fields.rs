@@ -10,6 +10,24 @@ use serde_json::Value;
 use crate::kind::Kind;
 use crate::schemas;
 
+/// What an entry of `managedFields` records about a write, beside its fields.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ManagedWrite<'a> {
+    pub(crate) manager: &'a str,
+    /// Empty for the object itself.
+    pub(crate) subresource: &'a str,
+    /// RFC 3339; empty if no time is recorded.
+    pub(crate) time: &'a str,
+}
+
+/// What an apply does if it changes a field that another manager owns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnFieldConflict {
+    Refuse,
+    /// The field changes its owner.
+    Force,
+}
+
 /// The fields that a write to the object or to this subresource leaves unchanged, and does not own.
 fn reset_fields(kind: &Kind, subresource: &str) -> Option<FieldSet> {
     if subresource.is_empty() && kind.resource.subresource("status").is_none() {
@@ -21,7 +39,12 @@ fn reset_fields(kind: &Kind, subresource: &str) -> Option<FieldSet> {
 
 /// Sets the managed fields of a new object.
 pub(crate) fn on_create(kind: &Kind, value: &mut Value, manager: &str, now: &str) {
-    on_write(kind, None, value, (manager, "", now), &[]);
+    let write = ManagedWrite {
+        manager,
+        subresource: "",
+        time: now,
+    };
+    on_write(kind, None, value, write, &[]);
 }
 
 /// Returns the fields that a write changes. `old` and `new` are in the version of `kind`.
@@ -36,16 +59,16 @@ pub(crate) fn on_write(
     kind: &Kind,
     old: Option<&Value>,
     new: &mut Value,
-    (manager, subresource, now): (&str, &str, &str),
+    write: ManagedWrite<'_>,
     versions: &[VersionChanges],
 ) {
-    let ignored = reset_fields(kind, subresource);
+    let ignored = reset_fields(kind, write.subresource);
     let api_version = kind.resource.api_version();
     let ctx = WriteContext {
-        manager,
+        manager: write.manager,
         api_version: &api_version,
-        subresource,
-        now,
+        subresource: write.subresource,
+        now: write.time,
         ignored_fields: ignored.as_ref(),
         other_version_changes: versions,
     };
@@ -66,26 +89,27 @@ pub(crate) fn on_write(
     }
 }
 
-/// Applies a configuration, in the version of the request, to the live object.
+/// Applies a configuration, in the version of the request, to the live object. `versions` holds the changes in other versions.
 pub(crate) fn apply(
     kind: &Kind,
     live: Option<&Value>,
     config: &Value,
-    (manager, subresource, now): (&str, &str, &str),
-    force: bool,
+    write: ManagedWrite<'_>,
+    on_conflict: OnFieldConflict,
     versions: &[VersionChanges],
 ) -> Result<Value, ApiError> {
-    let ignored = reset_fields(kind, subresource);
+    let ignored = reset_fields(kind, write.subresource);
     let api_version = kind.resource.api_version();
     let ctx = WriteContext {
-        manager,
+        manager: write.manager,
         api_version: &api_version,
-        subresource,
-        now,
+        subresource: write.subresource,
+        now: write.time,
         ignored_fields: ignored.as_ref(),
         other_version_changes: versions,
     };
     let live = live.map(|l| kind.to_served_version(l));
+    let force = on_conflict == OnFieldConflict::Force;
     let mut applied = managed::apply(kind.schema(), live.as_ref(), config, &ctx, force).map_err(
         |e| match &e {
             ApplyError::Conflicts(conflicts) => {

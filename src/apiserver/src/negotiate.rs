@@ -116,16 +116,22 @@ fn format_of(media: &str) -> Option<Format> {
     }
 }
 
-/// Chooses the representation of a response. `has_tables` is whether the kind can be served as a Table or as partial metadata,
-/// `has_protobuf` whether it has a protobuf encoding.
+/// The representations that a response has beside JSON and YAML.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OfferedRepresentations {
+    /// Whether it can be served as a Table or as partial metadata.
+    pub(crate) has_tables: bool,
+    pub(crate) has_protobuf: bool,
+}
+
+/// Chooses the representation of a response.
 ///
 /// # Errors
 /// 406 if the client accepts no supported representation.
 pub(crate) fn negotiate(
     accept: &str,
     query: &Query,
-    has_tables: bool,
-    has_protobuf: bool,
+    offered: OfferedRepresentations,
 ) -> Result<AcceptedMediaType, ApiError> {
     let mut accepted = AcceptedMediaType::JSON;
     accepted.include_object = match query.get("includeObject") {
@@ -150,9 +156,9 @@ pub(crate) fn negotiate(
         accepted.format = format;
         let (kind, group, version) = (param("as"), param("g"), param("v"));
         accepted.transform = match kind {
-            None if format == Format::Protobuf && !has_protobuf => continue,
+            None if format == Format::Protobuf && !offered.has_protobuf => continue,
             None => Transform::None,
-            Some(_) if !has_tables || group != Some("meta.k8s.io") => continue,
+            Some(_) if !offered.has_tables || group != Some("meta.k8s.io") => continue,
             Some("Table") => Transform::Table,
             Some("PartialObjectMetadata") => Transform::PartialMetadata,
             Some("PartialObjectMetadataList") => Transform::PartialMetadataList,
@@ -180,7 +186,11 @@ mod tests {
     use super::*;
 
     fn choose(accept: &str) -> Option<(Format, Transform)> {
-        negotiate(accept, &Query::default(), true, true)
+        let offered = OfferedRepresentations {
+            has_tables: true,
+            has_protobuf: true,
+        };
+        negotiate(accept, &Query::default(), offered)
             .ok()
             .map(|a| (a.format, a.transform))
     }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::body::{Body, ListBody};
 use crate::engine::List;
 use crate::kind::Kind;
-use crate::negotiate::{AcceptedMediaType, Format, Transform, negotiate};
+use crate::negotiate::{AcceptedMediaType, Format, OfferedRepresentations, Transform, negotiate};
 use crate::request::Query;
 use crate::schemas;
 use crate::table;
@@ -78,8 +78,11 @@ pub(crate) fn api_error(e: &ApiError) -> Response<Body> {
 pub(crate) fn negotiated_error(e: &ApiError, request: &HeaderMap) -> Response<Body> {
     let code = StatusCode::from_u16(e.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let accept = request.get(ACCEPT).and_then(|a| a.to_str().ok());
-    // A `Status` has no table, but a protobuf encoding.
-    let accepted = negotiate(accept.unwrap_or_default(), &Query::default(), false, true);
+    let offered = OfferedRepresentations {
+        has_tables: false,
+        has_protobuf: true,
+    };
+    let accepted = negotiate(accept.unwrap_or_default(), &Query::default(), offered);
     let format = accepted.map_or(Format::Json, |a| a.format);
     let status = e.0.to_value();
     let body = (format != Format::Json).then(|| encode(&status, format));

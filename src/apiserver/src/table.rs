@@ -17,6 +17,13 @@ pub(crate) fn columns(strategy: &dyn Strategy) -> Value {
         .collect()
 }
 
+/// Whether a table describes its columns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ColumnDefinitions {
+    Included,
+    Omitted,
+}
+
 /// A table of these objects. `meta` is the list's metadata.
 pub(crate) fn table(
     strategy: &dyn Strategy,
@@ -24,14 +31,18 @@ pub(crate) fn table(
     meta: &Value,
     accepted: &AcceptedMediaType,
     now: jiff::Timestamp,
-    with_columns: bool,
+    column_definitions: ColumnDefinitions,
 ) -> Value {
     let rows = objects.into_iter().map(|o| row(strategy, o, accepted, now));
+    let column_definitions = match column_definitions {
+        ColumnDefinitions::Included => columns(strategy),
+        ColumnDefinitions::Omitted => Value::Null,
+    };
     let table = json!({
         "kind": "Table",
         "apiVersion": format!("meta.k8s.io/{}", accepted.meta_version),
         "metadata": meta,
-        "columnDefinitions": if with_columns { columns(strategy) } else { Value::Null },
+        "columnDefinitions": column_definitions,
     });
     with_field(table, "rows", rows.collect())
 }
@@ -109,7 +120,14 @@ pub(crate) fn transformed(
             } else {
                 json!({"resourceVersion": revision})
             };
-            table(strategy, [value], &meta, accepted, now, true)
+            table(
+                strategy,
+                [value],
+                &meta,
+                accepted,
+                now,
+                ColumnDefinitions::Included,
+            )
         }
     }
 }
@@ -123,7 +141,14 @@ pub(crate) fn transformed_list(
     now: jiff::Timestamp,
 ) -> Value {
     match accepted.transform {
-        Transform::Table => table(&*kind.strategy, objects, meta, accepted, now, true),
+        Transform::Table => table(
+            &*kind.strategy,
+            objects,
+            meta,
+            accepted,
+            now,
+            ColumnDefinitions::Included,
+        ),
         Transform::PartialMetadata | Transform::PartialMetadataList => {
             let items: Vec<Value> = objects
                 .map(|o| partial_metadata(&*kind.strategy, o, accepted))

@@ -10,7 +10,7 @@ use crate::engine::WatchItem;
 use crate::kind::Kind;
 use crate::negotiate::{AcceptedMediaType, Format, Transform};
 use crate::schemas;
-use crate::table;
+use crate::table::{self, ColumnDefinitions};
 
 /// The annotation of the bookmark that follows the initial events of a watch.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
@@ -76,7 +76,11 @@ impl WatchEncoder {
     }
 
     fn encode_event(&mut self, event_type: &str, object: Value) -> Bytes {
-        let with_columns = std::mem::take(&mut self.is_first_event);
+        let columns = if std::mem::take(&mut self.is_first_event) {
+            ColumnDefinitions::Included
+        } else {
+            ColumnDefinitions::Omitted
+        };
         let object = match self.accepted.transform {
             Transform::Table => {
                 let revision = object
@@ -91,7 +95,7 @@ impl WatchEncoder {
                     &json!({"resourceVersion": revision}),
                     &self.accepted,
                     self.clock.now(),
-                    with_columns,
+                    columns,
                 )
             }
             _ => table::transformed(

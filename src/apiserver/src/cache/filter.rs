@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_api::{field_selector, labels};
+use kontiki_api::{Resource, field_selector, labels};
 
 use super::entry::Entry;
 use super::event::{Delivery, Event, EventKind};
@@ -27,14 +27,32 @@ pub(super) enum Scope {
     Node(Box<str>),
 }
 
+/// Whether the objects of a resource belong to namespaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ResourceScope {
+    Namespaced,
+    Cluster,
+}
+
+impl ResourceScope {
+    pub(crate) fn of(resource: &Resource) -> ResourceScope {
+        if resource.namespaced {
+            ResourceScope::Namespaced
+        } else {
+            ResourceScope::Cluster
+        }
+    }
+}
+
 impl Filter {
     /// `namespace` is empty for all namespaces and for cluster-scoped resources.
     pub(crate) fn new(
         namespace: &str,
         labels: labels::Selector,
         fields: field_selector::Selector,
-        cluster_scoped: bool,
+        scope: ResourceScope,
     ) -> Filter {
+        let cluster_scoped = scope == ResourceScope::Cluster;
         let namespace = match fields.required_value("metadata.namespace") {
             Some(ns) if namespace.is_empty() && !cluster_scoped => ns.into(),
             _ => namespace.into(),

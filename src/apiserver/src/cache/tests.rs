@@ -55,7 +55,7 @@ fn filter(labels: &str, fields: &str) -> Filter {
         "ns",
         l,
         field_selector::Selector::parse(fields).expect("fields"),
-        false,
+        ResourceScope::Namespaced,
     )
 }
 

@@ -198,8 +198,12 @@ impl Engine {
         let object_key = (object::namespace(object), object::name(object));
         if let Some(old) = kind.cache.get(object_key.0, object_key.1) {
             let now = object::time_text(self.now());
-            let manager = (MANAGER, "status", now.as_str());
-            managed_fields::on_write(&kind, Some(&old.decode()), object, manager, &[]);
+            let write = managed_fields::ManagedWrite {
+                manager: MANAGER,
+                subresource: "status",
+                time: &now,
+            };
+            managed_fields::on_write(&kind, Some(&old.decode()), object, write, &[]);
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kontiki_api::{ApiError, Reason, names, object};
 use serde_json::Value;
 
-use super::write::WriteOutcome;
+use super::write::{MUST_NOT_EXIST, WriteOutcome};
 use super::{
     CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, WriteResult,
     metadata, run_validation,
@@ -195,8 +195,10 @@ impl Engine {
         }
         let extras = admitted.merge(validated);
         let object_key = (namespace, name.as_str());
-        // The expected revision 0 means that the object must not exist.
-        match self.put(kind, object_key, &new, 0, extras, call).await? {
+        match self
+            .put(kind, object_key, &new, MUST_NOT_EXIST, extras, call)
+            .await?
+        {
             WriteOutcome::Written(object) => Ok(Some(WriteResult {
                 object,
                 created: true,

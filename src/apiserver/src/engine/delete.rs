@@ -324,16 +324,7 @@ fn plan_delete(
             return DeletePlan::Unchanged;
         }
     }
-    // Kinds without garbage collection keep their finalizers: no policy is requested, and orphaning is not the default.
-    let finalizers = match kind.options.garbage_collection {
-        GarbageCollectionPolicy::Unsupported => {
-            finalizers_with_propagation(old, &DeleteOptions::default(), false)
-        }
-        policy => {
-            let orphans = policy == GarbageCollectionPolicy::OrphanDependents;
-            finalizers_with_propagation(old, options, orphans)
-        }
-    };
+    let finalizers = finalizers_with_propagation(old, options, kind.options.garbage_collection);
     let has_finalizers = !finalizers.is_empty();
     let meta = metadata::get_mut(&mut new);
     if has_finalizers {
@@ -362,7 +353,7 @@ fn plan_delete(
 /// Marks a CustomResourceDefinition as deleted and adds the finalizer that deletes its objects. Grace period and propagation policy are
 /// ignored.
 fn mark_crd_deleted(mut definition: Value, finalizer: &str, now: jiff::Timestamp) -> Value {
-    let mut finalizers = finalizers_with_propagation(&definition, &DeleteOptions::default(), false);
+    let mut finalizers = present_finalizers(&definition);
     if !finalizers.iter().any(|f| f == finalizer) {
         finalizers.push(finalizer.to_owned());
     }
@@ -424,30 +415,37 @@ fn sets_deletion_timestamp(new: &Value, old: &Value) -> bool {
     deletion_fields(new) != deletion_fields(old)
 }
 
-/// The finalizers with those of the propagation policy.
+fn present_finalizers(value: &Value) -> Vec<String> {
+    let finalizers = object::list(value, &["metadata", "finalizers"]).iter();
+    finalizers
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect()
+}
+
+/// The finalizers with those of the propagation policy. Kinds without garbage collection keep their finalizers.
 fn finalizers_with_propagation(
     old: &Value,
     options: &DeleteOptions,
-    orphans_by_default: bool,
+    policy: GarbageCollectionPolicy,
 ) -> Vec<String> {
-    let present: Vec<&str> = object::list(old, &["metadata", "finalizers"])
-        .iter()
-        .filter_map(Value::as_str)
-        .collect();
+    let mut out = present_finalizers(old);
+    if policy == GarbageCollectionPolicy::Unsupported {
+        return out;
+    }
+    let orphans_by_default = policy == GarbageCollectionPolicy::OrphanDependents;
     let requested = match (options.propagation, options.orphan_dependents) {
         (Some(p), _) => Some(p),
         (None, Some(true)) => Some(Propagation::Orphan),
         (None, Some(false)) => Some(Propagation::Background),
-        (None, None) if orphans_by_default && !present.contains(&FOREGROUND) => {
+        (None, None) if orphans_by_default && !out.iter().any(|f| f == FOREGROUND) => {
             Some(Propagation::Orphan)
         }
         (None, None) => None,
     };
-    let mut out: Vec<String> = present
-        .iter()
-        .filter(|f| requested.is_none() || (**f != ORPHAN && **f != FOREGROUND))
-        .map(|f| (*f).to_owned())
-        .collect();
+    if requested.is_some() {
+        out.retain(|f| f != ORPHAN && f != FOREGROUND);
+    }
     match requested {
         Some(Propagation::Orphan) => out.push(ORPHAN.into()),
         Some(Propagation::Foreground) => out.push(FOREGROUND.into()),
@@ -470,7 +468,7 @@ mod tests {
                     propagation: p,
                     ..DeleteOptions::default()
                 },
-                false,
+                GarbageCollectionPolicy::DeleteDependents,
             )
         };
         assert_eq!(with(None), ["a/b", "orphan"]);

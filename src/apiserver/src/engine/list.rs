@@ -10,7 +10,7 @@ use kontiki_raft::{Range, Revision, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::{Engine, read, store_api_error};
-use crate::cache::{Entry, Filter};
+use crate::cache::{Entry, Filter, ResourceScope};
 use crate::keys;
 use crate::kind::Kind;
 use crate::request::Query;
@@ -242,7 +242,7 @@ impl Engine {
             namespace,
             options.labels.clone(),
             options.fields.clone(),
-            !kind.resource.namespaced,
+            ResourceScope::of(kind.resource),
         );
         if !options.continue_token.is_empty() {
             return self.continue_list(kind, namespace, &filter, options).await;

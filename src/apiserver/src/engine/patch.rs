@@ -7,7 +7,7 @@ use super::update::UpdateSource;
 use super::{
     Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, WritablePart, WriteResult, metadata,
 };
-use crate::managed_fields;
+use crate::managed_fields::{self, ManagedWrite, OnFieldConflict};
 use crate::patches::{self, Patch};
 
 impl Engine {
@@ -51,11 +51,16 @@ impl Engine {
         let mut config = config.clone();
         metadata::get_mut(&mut config).insert("name".into(), target.name.into());
         super::create::ensure_request_namespace(&mut config, target.kind, target.namespace)?;
-        let manager = (
-            call.options.field_manager.as_str(),
-            part.subresource(),
-            now.as_str(),
-        );
+        let write = ManagedWrite {
+            manager: &call.options.field_manager,
+            subresource: part.subresource(),
+            time: &now,
+        };
+        let on_conflict = if call.options.force {
+            OnFieldConflict::Force
+        } else {
+            OnFieldConflict::Refuse
+        };
         match self.get_cached_or_sync(target).await {
             Err(e) if e.is_not_found() && part == WritablePart::Object => {
                 self.authorize_creation(target, call).await?;
@@ -67,8 +72,8 @@ impl Engine {
                     let why = "create not allowed while custom resource definition is terminating";
                     return Err(ApiError::forbidden(target.kind.resource, target.name, why));
                 }
-                let force = call.options.force;
-                let new = managed_fields::apply(target.kind, None, &config, manager, force, &[])?;
+                let new =
+                    managed_fields::apply(target.kind, None, &config, write, on_conflict, &[])?;
                 match self.create_from_apply(target, new, call).await {
                     // Another client has created the object meanwhile: the configuration is applied to it.
                     Err(e) if e.reason() == Reason::AlreadyExists => {}
@@ -78,7 +83,6 @@ impl Engine {
             Err(e) => return Err(e),
             Ok(_) => {}
         }
-        let force = call.options.force;
         // Field managers may own fields in other API versions. With a conversion webhook, the changes in those versions have to be computed
         // before conflicts can be detected.
         let has_webhook = target
@@ -88,8 +92,15 @@ impl Engine {
             .is_some_and(|f| f.webhook.is_some());
         let (live, versions) = if has_webhook {
             let live = self.get_cached_or_sync(target).await?.decode();
-            // This trial apply is forced (`true`): conflicts are detected by the real one below.
-            let new = managed_fields::apply(target.kind, Some(&live), &config, manager, true, &[])?;
+            // This is a trial: conflicts are detected by the real apply below.
+            let new = managed_fields::apply(
+                target.kind,
+                Some(&live),
+                &config,
+                write,
+                OnFieldConflict::Force,
+                &[],
+            )?;
             let versions =
                 self.field_changes_in_other_versions(target.kind, &live, &new, part.subresource());
             let versions = versions.await?;
@@ -105,7 +116,14 @@ impl Engine {
                     OBJECT_MODIFIED_MESSAGE,
                 ));
             }
-            managed_fields::apply(target.kind, Some(old), &config, manager, force, &versions)
+            managed_fields::apply(
+                target.kind,
+                Some(old),
+                &config,
+                write,
+                on_conflict,
+                &versions,
+            )
         };
         self.guaranteed_update(target, part, call, UpdateSource::Apply, &mut build_new)
             .await

@@ -199,8 +199,12 @@ impl Engine {
             let versions = self.field_changes_in_other_versions(kind, old, &new, subresource);
             // If the conversion webhook fails, managers keep their fields in other versions and the write proceeds, as in upstream.
             let versions = versions.await.unwrap_or_default();
-            let manager = (call.options.field_manager.as_str(), subresource, time);
-            managed_fields::on_write(kind, Some(old), &mut new, manager, &versions);
+            let write = managed_fields::ManagedWrite {
+                manager: &call.options.field_manager,
+                subresource,
+                time,
+            };
+            managed_fields::on_write(kind, Some(old), &mut new, write, &versions);
             if source == UpdateSource::Scale {
                 scale::drop_manager_of_zero_replicas(kind, &mut new);
             }

@@ -12,7 +12,7 @@ use kontiki_raft::Store;
 
 use super::Engine;
 use super::list::{parse_revision, parse_selectors};
-use crate::cache::{Delivery, Filter, Subscription, WatchStart};
+use crate::cache::{Delivery, Filter, ResourceScope, Subscription, WatchStart};
 use crate::kind::Kind;
 use crate::request::Query;
 
@@ -132,7 +132,7 @@ impl Engine {
             namespace,
             options.labels,
             options.fields,
-            !kind.resource.namespaced,
+            ResourceScope::of(kind.resource),
         );
         let mut conversion = WatchConversion::new(&self.converter, kind, filter.clone());
         if conversion.is_some() {

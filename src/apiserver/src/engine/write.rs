@@ -26,6 +26,9 @@ const EVENT_TTL: Duration = Duration::from_secs(3600);
 /// The resources whose whole collection in a namespace can be a precondition. Each new object changes a marker key ([`keys::creation_marker`]).
 const RESOURCES_WITH_CREATION_MARKER: [(&str, &str); 1] = [("", "limitranges")];
 
+/// The expected revision of an object that is being created.
+pub(super) const MUST_NOT_EXIST: u64 = 0;
+
 /// Namespace and name.
 pub(super) type ObjectName<'a> = (&'a str, &'a str);
 
@@ -69,7 +72,7 @@ impl ExtraTxnParts {
 }
 
 impl Engine {
-    /// Writes an object if its revision is still `expected_revision` (0: it does not exist) and the other preconditions hold.
+    /// Writes an object if its revision is still `expected_revision` (or [`MUST_NOT_EXIST`]) and the other preconditions hold.
     pub(super) async fn put(
         &self,
         kind: &Kind,
@@ -218,7 +221,7 @@ impl Engine {
         ));
         let operation = match (&value, expected_revision) {
             (None, _) => "delete",
-            (Some(_), 0) => "create",
+            (Some(_), MUST_NOT_EXIST) => "create",
             (Some(_), _) => "update",
         };
         txn.ops.push(match value {
@@ -259,7 +262,7 @@ impl Engine {
                 .collect::<BTreeSet<_>>()
         };
         let old_claims = match kind.cache.get(object_key.0, object_key.1) {
-            _ if expected_revision == 0 => BTreeSet::new(),
+            _ if expected_revision == MUST_NOT_EXIST => BTreeSet::new(),
             Some(e) if e.revision == expected_revision => claims(&e.decode()),
             _ => return Ok(false),
         };
@@ -281,7 +284,7 @@ impl Engine {
             // A claim that the object already had is restored if it is missing: earlier releases could lose claims. An updated IPAddress
             // object leaves the claim on its address to the Service that holds it.
             let can_be_held_by_other =
-                !is_new || (expected_revision > 0 && shared_prefix.is_some());
+                !is_new || (expected_revision != MUST_NOT_EXIST && shared_prefix.is_some());
             if can_be_held_by_other && self.claim_holder(&key)?.is_some() {
                 continue;
             }
@@ -311,7 +314,7 @@ fn creation_marker_ops(
     expected_revision: u64,
 ) -> Vec<Op> {
     let resource = (kind.storage_resource.group, kind.storage_resource.plural);
-    if expected_revision == 0 && RESOURCES_WITH_CREATION_MARKER.contains(&resource) {
+    if expected_revision == MUST_NOT_EXIST && RESOURCES_WITH_CREATION_MARKER.contains(&resource) {
         let key = keys::creation_marker(resource, namespace);
         let (value, ttl) = (Bytes::new(), None);
         return vec![Op::Put { key, value, ttl }];

@@ -96,10 +96,10 @@ const CHECKS: [Check; 19] = [
     baseline(
         "sysctls",
         &[
-            (0, |pod| sysctls::forbidden(pod, 5)),
-            (27, |pod| sysctls::forbidden(pod, 6)),
-            (29, |pod| sysctls::forbidden(pod, 10)),
-            (32, |pod| sysctls::forbidden(pod, 12)),
+            (0, sysctls::forbidden_in_v1_0),
+            (27, sysctls::forbidden_in_v1_27),
+            (29, sysctls::forbidden_in_v1_29),
+            (32, sysctls::forbidden_in_v1_32),
         ],
     ),
     baseline("windowsHostProcess", &[(0, host::windows_process)]),

@@ -13,10 +13,10 @@ use serde_json::{Map, Value, json};
 use super::usage::{Measurement, Usage};
 use super::{ResourceMetrics, watch_not_supported};
 use crate::api_services::METRICS_GROUP_VERSION;
-use crate::cache::{Entry, Filter};
-use crate::negotiate::{AcceptedMediaType, Transform, negotiate};
+use crate::cache::{Entry, Filter, ResourceScope};
+use crate::negotiate::{AcceptedMediaType, OfferedRepresentations, Transform, negotiate};
 use crate::request::{Query, ResourcePath};
-use crate::table;
+use crate::table::{self, ColumnDefinitions};
 
 /// The resources that have metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,12 +153,11 @@ fn filter(
     let labels = labels.map_err(ApiError::bad_request)?;
     let fields = field_selector::Selector::parse(query.get("fieldSelector"));
     let fields = fields.map_err(ApiError::bad_request)?;
-    Ok(Filter::new(
-        &path.namespace,
-        labels,
-        fields,
-        resource == MeasuredResource::Nodes,
-    ))
+    let scope = match resource {
+        MeasuredResource::Nodes => ResourceScope::Cluster,
+        MeasuredResource::Pods => ResourceScope::Namespaced,
+    };
+    Ok(Filter::new(&path.namespace, labels, fields, scope))
 }
 
 impl ResourceMetrics {
@@ -181,8 +180,11 @@ impl ResourceMetrics {
         if !path.subresource.is_empty() {
             return Ok(None);
         }
-        // Metrics have tables, but no protobuf encoding.
-        let accepted = negotiate(accept, query, true, false)?;
+        let offered = OfferedRepresentations {
+            has_tables: true,
+            has_protobuf: false,
+        };
+        let accepted = negotiate(accept, query, offered)?;
         let now = self.engine.now();
         let body = match verb {
             "get" => {
@@ -253,15 +255,12 @@ fn list_of(
             "kind": format!("{}List", kind_of(resource)), "apiVersion": api_version(), "metadata": {}, "items": objects,
         }),
         Transform::Table => {
-            let has_columns = !objects.is_empty();
-            table::table(
-                &MetricsTable,
-                objects,
-                &json!({}),
-                accepted,
-                now,
-                has_columns,
-            )
+            let columns = if objects.is_empty() {
+                ColumnDefinitions::Omitted
+            } else {
+                ColumnDefinitions::Included
+            };
+            table::table(&MetricsTable, objects, &json!({}), accepted, now, columns)
         }
         Transform::PartialMetadata | Transform::PartialMetadataList => {
             let items = objects.into_iter();

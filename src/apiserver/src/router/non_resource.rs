@@ -166,8 +166,11 @@ impl Router {
             }
             return response;
         }
-        // Discovery documents have no tables, but a protobuf encoding.
-        let accepted = match negotiate::negotiate(accept, &Query::default(), false, true) {
+        let offered = negotiate::OfferedRepresentations {
+            has_tables: false,
+            has_protobuf: true,
+        };
+        let accepted = match negotiate::negotiate(accept, &Query::default(), offered) {
             Ok(accepted) => accepted,
             Err(e) => return respond::api_error(&e),
         };

@@ -5,29 +5,48 @@ use kontiki_api::object::{list, text};
 use super::Violation;
 use crate::pod_security_standards::pod::PodParts;
 
-/// The sysctls that affect only the pod. Later versions allow more of them.
-const SAFE: [&str; 12] = [
-    "kernel.shm_rmid_forced",
-    "net.ipv4.ip_local_port_range",
-    "net.ipv4.tcp_syncookies",
-    "net.ipv4.ping_group_range",
-    "net.ipv4.ip_unprivileged_port_start",
-    "net.ipv4.ip_local_reserved_ports",
-    "net.ipv4.tcp_keepalive_time",
-    "net.ipv4.tcp_fin_timeout",
-    "net.ipv4.tcp_keepalive_intvl",
-    "net.ipv4.tcp_keepalive_probes",
-    "net.ipv4.tcp_rmem",
-    "net.ipv4.tcp_wmem",
+/// The sysctls that affect only the pod, each with the minor version of Kubernetes that first allows it.
+const SAFE_SINCE: [(&str, u32); 12] = [
+    ("kernel.shm_rmid_forced", 0),
+    ("net.ipv4.ip_local_port_range", 0),
+    ("net.ipv4.tcp_syncookies", 0),
+    ("net.ipv4.ping_group_range", 0),
+    ("net.ipv4.ip_unprivileged_port_start", 0),
+    ("net.ipv4.ip_local_reserved_ports", 27),
+    ("net.ipv4.tcp_keepalive_time", 29),
+    ("net.ipv4.tcp_fin_timeout", 29),
+    ("net.ipv4.tcp_keepalive_intvl", 29),
+    ("net.ipv4.tcp_keepalive_probes", 29),
+    ("net.ipv4.tcp_rmem", 32),
+    ("net.ipv4.tcp_wmem", 32),
 ];
 
-/// Reports the sysctls that are not among the first `safe_count` of [`SAFE`].
-pub(super) fn forbidden(pod: PodParts<'_>, safe_count: usize) -> Option<Violation> {
+pub(super) fn forbidden_in_v1_0(pod: PodParts<'_>) -> Option<Violation> {
+    forbidden(pod, 0)
+}
+
+pub(super) fn forbidden_in_v1_27(pod: PodParts<'_>) -> Option<Violation> {
+    forbidden(pod, 27)
+}
+
+pub(super) fn forbidden_in_v1_29(pod: PodParts<'_>) -> Option<Violation> {
+    forbidden(pod, 29)
+}
+
+pub(super) fn forbidden_in_v1_32(pod: PodParts<'_>) -> Option<Violation> {
+    forbidden(pod, 32)
+}
+
+/// Reports the sysctls that this minor version of Kubernetes does not allow.
+fn forbidden(pod: PodParts<'_>, minor_version: u32) -> Option<Violation> {
+    let is_safe = |name: &str| {
+        SAFE_SINCE
+            .iter()
+            .any(|&(safe, since)| safe == name && since <= minor_version)
+    };
     let sysctls = list(pod.spec, &["securityContext", "sysctls"]).iter();
     let names = sysctls.map(|s| text(s, &["name"]));
-    let names: Vec<&str> = names
-        .filter(|name| !SAFE[..safe_count].contains(name))
-        .collect();
+    let names: Vec<&str> = names.filter(|name| !is_safe(name)).collect();
     (!names.is_empty()).then(|| Violation {
         reason: "forbidden sysctls",
         detail: names.join(", "),
