@@ -63,6 +63,15 @@ mod validating_admission_policy;
 mod validating_admission_webhook;
 pub(crate) mod webhook;
 
+/// The phases of admission, in the order in which they run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AdmissionPhase {
+    /// Plugins may change the object.
+    Mutating,
+    /// Plugins may only admit or reject the request.
+    Validating,
+}
+
 /// The operation of an admission request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
@@ -368,8 +377,9 @@ impl AdmissionChain {
         request: &mut AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        // `true`: the mutating phase.
-        let mut timer = self.metrics.start(true, request.operation.name());
+        let mut timer = self
+            .metrics
+            .start(AdmissionPhase::Mutating, request.operation.name());
         let mut admitted = Ok(());
         for (i, plugin) in self.plugins.iter().enumerate() {
             if admitted.is_ok() && plugin.handles(request) {
@@ -391,8 +401,9 @@ impl AdmissionChain {
         request: &AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        // `false`: the validating phase.
-        let mut timer = self.metrics.start(false, request.operation.name());
+        let mut timer = self
+            .metrics
+            .start(AdmissionPhase::Validating, request.operation.name());
         let mut validated = Ok(());
         for (i, plugin) in self.plugins.iter().enumerate() {
             if validated.is_ok() && plugin.handles(request) {

@@ -31,7 +31,7 @@ use histogram::{
     WATCH_EVENT_SIZE_BUCKETS,
 };
 pub(crate) use labels::{RequestLabels, dry_run_label};
-pub(crate) use pod_security::{PodSecurityMetrics, PodSecurityRequest};
+pub(crate) use pod_security::{PodSecurityDecision, PodSecurityMetrics, PodSecurityRequest};
 use requests::RequestMetrics;
 pub(crate) use requests::RequestObservation;
 

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::reinvocation::MutatorKind;
 use super::webhook::{WebhookCall, WebhookConfigurations, matched_resource};
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
+use super::{AdmissionContext, AdmissionPhase, AdmissionPlugin, AdmissionRequest};
 use crate::webhook_client::WebhookClient;
 
 pub(super) struct MutatingAdmissionWebhook {
@@ -50,8 +50,7 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
                 deadline: cx.deadline,
             };
             let started = Instant::now();
-            // `true`: the webhook may patch the object.
-            let outcome = call.run(request, true).await;
+            let outcome = call.run(request, AdmissionPhase::Mutating).await;
             cx.effects.webhook_time += started.elapsed();
             let round = cx.reinvocation.round();
             let key = format!("mutation.webhook.admission.k8s.io/round_{round}_index_{i}");

@@ -11,7 +11,7 @@ use kontiki_api::{ApiError, field};
 use serde_json::Value;
 
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
-use crate::metrics::{PodSecurityMetrics, PodSecurityRequest};
+use crate::metrics::{PodSecurityDecision, PodSecurityMetrics, PodSecurityRequest};
 use crate::pod_security_standards::{
     Level, LevelVersion, NamespacePolicy, Version, evaluate, label_key,
 };
@@ -136,7 +136,7 @@ impl PodSecurity {
         request: &AdmissionRequest<'_>,
         mode: &'static str,
         policy: LevelVersion,
-        is_allowed: bool,
+        decision: PodSecurityDecision,
     ) {
         let policy_version = match policy.version {
             _ if policy.level == Level::Privileged => "latest".to_owned(),
@@ -147,7 +147,7 @@ impl PodSecurity {
         let policy = (policy.level.as_str(), &*policy_version);
         let request = metric_labels(request);
         self.metrics
-            .record_evaluation(is_allowed, policy, mode, request);
+            .record_evaluation(decision, policy, mode, request);
     }
 
     /// The policy that the labels of a namespace select, and the errors in them.
@@ -162,8 +162,7 @@ impl PodSecurity {
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         let Some(namespace) = cx.namespaces.namespace(request.namespace) else {
-            // `true`: the error is fatal, so the request is rejected.
-            self.metrics.record_error(true, metric_labels(request));
+            self.metrics.record_fatal_error(metric_labels(request));
             let name = request.namespace;
             return Err(ApiError::internal(format!(
                 "failed to lookup namespace {name:?}"
@@ -178,7 +177,12 @@ impl PodSecurity {
             cx.effects.depend_on(("", "namespaces"), &namespace);
         }
         if errors.is_empty() && policy.is_privileged() {
-            self.record_evaluation(request, "enforce", policy.enforce, true);
+            self.record_evaluation(
+                request,
+                "enforce",
+                policy.enforce,
+                PodSecurityDecision::Allow,
+            );
             annotate(
                 cx,
                 "enforce-policy",
@@ -193,7 +197,12 @@ impl PodSecurity {
         annotate(cx, "enforce-policy", policy.enforce.to_string());
         let (metadata, spec) = metadata_and_spec(pod);
         let enforced = evaluate(policy.enforce, metadata, spec);
-        self.record_evaluation(request, "enforce", policy.enforce, enforced.is_empty());
+        let decision = if enforced.is_empty() {
+            PodSecurityDecision::Allow
+        } else {
+            PodSecurityDecision::Deny
+        };
+        self.record_evaluation(request, "enforce", policy.enforce, decision);
         // A mode with the same level as `enforce` needs no second check if `enforce` found no violation.
         let is_checked = |mode| enforced.is_empty() && mode == policy.enforce;
         if !is_checked(policy.audit) {
@@ -264,8 +273,7 @@ impl PodSecurity {
             [one] => one.clone(),
             many => format!("[{}]", many.join(", ")),
         };
-        // `false`: the error is not fatal; the pod is still evaluated.
-        self.metrics.record_error(false, metric_labels(request));
+        self.metrics.record_nonfatal_error(metric_labels(request));
         annotate(cx, "error", format!("Failed to parse policy: {messages}"));
     }
 
@@ -283,7 +291,7 @@ impl PodSecurity {
         if violations.is_empty() {
             return;
         }
-        self.record_evaluation(request, mode, policy, false);
+        self.record_evaluation(request, mode, policy, PodSecurityDecision::Deny);
         let details = violations.details();
         let violations = format!("would violate PodSecurity \"{policy}\": {details}");
         match mode {

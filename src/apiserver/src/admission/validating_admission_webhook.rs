@@ -8,7 +8,7 @@ use kontiki_api::ApiError;
 use tokio::time::Instant;
 
 use super::webhook::{WebhookCall, WebhookConfigurations, matched_resource};
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
+use super::{AdmissionContext, AdmissionPhase, AdmissionPlugin, AdmissionRequest};
 use crate::webhook_client::WebhookClient;
 
 /// The maximum number of concurrent calls for one request; each holds a copy of the object.
@@ -51,8 +51,9 @@ impl AdmissionPlugin for ValidatingAdmissionWebhook {
         let mut keys =
             (0..).map(|i| format!("validating.webhook.admission.k8s.io/round_0_index_{i}"));
         for batch in calls.chunks(CALLS_MAX) {
-            // `false`: the webhook may not patch the object.
-            let running = batch.iter().map(|call| call.run(request, false).boxed());
+            let running = batch
+                .iter()
+                .map(|call| call.run(request, AdmissionPhase::Validating).boxed());
             let running: Vec<BoxFuture<'_, _>> = running.collect();
             for (outcome, key) in join_all(running).await.into_iter().zip(keys.by_ref()) {
                 if let Err(e) = outcome.record_effects(&mut cx.effects, &key) {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 
-use super::AdmissionRequest;
+use super::{AdmissionPhase, AdmissionRequest};
 use crate::cache::{CacheFollower, Entry};
 
 mod call;
@@ -91,14 +91,14 @@ impl WebhookConfigurations {
         group: &str,
         plural: &str,
     ) -> Option<Box<dyn CacheFollower>> {
-        let is_mutating = match (group, plural) {
-            (GROUP, "mutatingwebhookconfigurations") => true,
-            (GROUP, "validatingwebhookconfigurations") => false,
+        let phase = match (group, plural) {
+            (GROUP, "mutatingwebhookconfigurations") => AdmissionPhase::Mutating,
+            (GROUP, "validatingwebhookconfigurations") => AdmissionPhase::Validating,
             _ => return None,
         };
         Some(Box::new(ConfigurationFollower {
             configurations: self.clone(),
-            is_mutating,
+            phase,
         }))
     }
 
@@ -112,15 +112,14 @@ impl WebhookConfigurations {
 
 struct ConfigurationFollower {
     configurations: Arc<WebhookConfigurations>,
-    is_mutating: bool,
+    phase: AdmissionPhase,
 }
 
 impl ConfigurationFollower {
     fn list(&self) -> &WebhookList {
-        if self.is_mutating {
-            &self.configurations.mutating
-        } else {
-            &self.configurations.validating
+        match self.phase {
+            AdmissionPhase::Mutating => &self.configurations.mutating,
+            AdmissionPhase::Validating => &self.configurations.validating,
         }
     }
 }

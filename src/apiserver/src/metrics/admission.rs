@@ -11,6 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 
 use super::histogram::{ADMISSION_DURATION_BUCKETS, AtomicHistogram, WEBHOOK_DURATION_BUCKETS};
 use super::{Histograms, PodSecurityMetrics, histograms};
+use crate::admission::AdmissionPhase;
 
 /// Higher status codes are recorded as this value, so that a webhook cannot create unlimited time series.
 const CODE_MAX: u16 = 600;
@@ -74,7 +75,7 @@ pub(crate) struct WebhookMetrics {
 /// A finished call of a webhook.
 pub(crate) struct WebhookObservation<'a> {
     pub(crate) name: &'a str,
-    pub(crate) is_mutating: bool,
+    pub(crate) phase: AdmissionPhase,
     pub(crate) operation: &'static str,
     pub(crate) is_rejected: bool,
     /// Upstream's `error_type`; empty without an error.
@@ -129,10 +130,9 @@ impl WebhookMetrics {
     pub(crate) fn observe(&self, observation: &WebhookObservation<'_>) {
         let (name, kind) = (
             observation.name.to_owned(),
-            if observation.is_mutating {
-                "admit"
-            } else {
-                "validating"
+            match observation.phase {
+                AdmissionPhase::Mutating => "admit",
+                AdmissionPhase::Validating => "validating",
             },
         );
         let (operation, code) = (observation.operation, observation.code.min(CODE_MAX));
@@ -195,15 +195,19 @@ impl StepMetrics {
     }
 
     /// Starts a phase.
-    pub(crate) fn start(&self, is_mutating: bool, operation: &'static str) -> StepTimer<'_> {
+    pub(crate) fn start(&self, phase: AdmissionPhase, operation: &'static str) -> StepTimer<'_> {
         let now = Instant::now();
         let position = OPERATIONS.iter().position(|o| *o == operation);
         let position = position.expect("the operation is known");
+        let (phase_label, phase_index) = match phase {
+            AdmissionPhase::Mutating => ("admit", 1),
+            AdmissionPhase::Validating => ("validate", 0),
+        };
         StepTimer {
             metrics: self,
-            phase: if is_mutating { "admit" } else { "validate" },
+            phase: phase_label,
             operation,
-            index: (usize::from(is_mutating) * OPERATIONS.len() + position) * 2,
+            index: (phase_index * OPERATIONS.len() + position) * 2,
             started: now,
             last_plugin_end: now,
         }

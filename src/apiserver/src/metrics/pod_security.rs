@@ -40,6 +40,13 @@ pub(crate) struct PodSecurityMetrics {
     errors: Family<ErrorLabels, Counter>,
 }
 
+/// The result of evaluating a pod against a policy.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PodSecurityDecision {
+    Allow,
+    Deny,
+}
+
 impl PodSecurityMetrics {
     pub(crate) fn new(registry: &Metrics) -> PodSecurityMetrics {
         PodSecurityMetrics {
@@ -64,13 +71,16 @@ impl PodSecurityMetrics {
     /// Counts an evaluation. Level and version are as in `restricted:v1.30`.
     pub(crate) fn record_evaluation(
         &self,
-        is_allowed: bool,
+        decision: PodSecurityDecision,
         (level, version): (&str, &str),
         mode: &'static str,
         request: PodSecurityRequest,
     ) {
         let labels = EvaluationLabels {
-            decision: if is_allowed { "allow" } else { "deny" },
+            decision: match decision {
+                PodSecurityDecision::Allow => "allow",
+                PodSecurityDecision::Deny => "deny",
+            },
             policy_level: level.to_owned(),
             policy_version: version.to_owned(),
             mode,
@@ -83,9 +93,21 @@ impl PodSecurityMetrics {
         self.exemptions.get_or_create(request).inc();
     }
 
-    pub(crate) fn record_error(&self, is_fatal: bool, request: PodSecurityRequest) {
-        let fatal = if is_fatal { "true" } else { "false" };
-        let labels = ErrorLabels { fatal, request };
+    /// Counts an error that rejects the request.
+    pub(crate) fn record_fatal_error(&self, request: PodSecurityRequest) {
+        let labels = ErrorLabels {
+            fatal: "true",
+            request,
+        };
+        self.errors.get_or_create(&labels).inc();
+    }
+
+    /// Counts an error after which the pod is still evaluated.
+    pub(crate) fn record_nonfatal_error(&self, request: PodSecurityRequest) {
+        let labels = ErrorLabels {
+            fatal: "false",
+            request,
+        };
         self.errors.get_or_create(&labels).inc();
     }
 }

@@ -12,8 +12,8 @@ use kontiki_registry::PolicyExpressions;
 use parking_lot::RwLock;
 use serde_json::Value;
 
-use crate::admission::AdmissionRequest;
 use crate::admission::webhook::{GROUP, MatchCriteria, parse_selector};
+use crate::admission::{AdmissionPhase, AdmissionRequest};
 use crate::cache::{CacheFollower, Entry};
 
 /// A parsed MutatingAdmissionPolicy or ValidatingAdmissionPolicy.
@@ -110,6 +110,13 @@ impl Binding {
 /// The policies that have at least one binding, each with its bindings.
 type BoundPolicyList = Arc<[(Arc<Policy>, Vec<Arc<Binding>>)]>;
 
+/// What the objects of a resource are.
+#[derive(Clone, Copy, Debug)]
+enum PolicyObjectKind {
+    Policy,
+    Binding,
+}
+
 #[derive(Default)]
 struct BoundPolicies {
     policies: BTreeMap<Box<str>, Arc<Policy>>,
@@ -134,21 +141,18 @@ impl BoundPolicies {
     }
 
     /// Adds, replaces or, with `None`, removes the policy or binding whose name is `key`.
-    fn set(&mut self, are_bindings: bool, key: &str, entry: Option<&Entry>) {
+    fn set(&mut self, kind: PolicyObjectKind, key: &str, entry: Option<&Entry>) {
         let object = entry.map(Entry::decode);
-        if are_bindings {
-            match object {
-                Some(object) => drop(
-                    self.bindings
-                        .insert(key.into(), Binding::new(&object).into()),
-                ),
-                None => drop(self.bindings.remove(key)),
+        match (kind, object) {
+            (PolicyObjectKind::Binding, Some(object)) => {
+                self.bindings
+                    .insert(key.into(), Binding::new(&object).into());
             }
-        } else {
-            match object {
-                Some(object) => drop(self.policies.insert(key.into(), Policy::new(object).into())),
-                None => drop(self.policies.remove(key)),
+            (PolicyObjectKind::Binding, None) => drop(self.bindings.remove(key)),
+            (PolicyObjectKind::Policy, Some(object)) => {
+                self.policies.insert(key.into(), Policy::new(object).into());
             }
+            (PolicyObjectKind::Policy, None) => drop(self.policies.remove(key)),
         }
     }
 }
@@ -194,13 +198,21 @@ fn is_policy(resource: &Resource) -> bool {
     classify_resource(resource.group, resource.plural).is_some()
 }
 
-/// Classifies a resource as `(is_mutating, is_binding)`. Returns `None` if it holds neither policies nor bindings.
-fn classify_resource(group: &str, plural: &str) -> Option<(bool, bool)> {
+/// Classifies a resource. Returns `None` if it holds neither policies nor bindings.
+fn classify_resource(group: &str, plural: &str) -> Option<(AdmissionPhase, PolicyObjectKind)> {
     match (group, plural) {
-        (GROUP, "mutatingadmissionpolicies") => Some((true, false)),
-        (GROUP, "mutatingadmissionpolicybindings") => Some((true, true)),
-        (GROUP, "validatingadmissionpolicies") => Some((false, false)),
-        (GROUP, "validatingadmissionpolicybindings") => Some((false, true)),
+        (GROUP, "mutatingadmissionpolicies") => {
+            Some((AdmissionPhase::Mutating, PolicyObjectKind::Policy))
+        }
+        (GROUP, "mutatingadmissionpolicybindings") => {
+            Some((AdmissionPhase::Mutating, PolicyObjectKind::Binding))
+        }
+        (GROUP, "validatingadmissionpolicies") => {
+            Some((AdmissionPhase::Validating, PolicyObjectKind::Policy))
+        }
+        (GROUP, "validatingadmissionpolicybindings") => {
+            Some((AdmissionPhase::Validating, PolicyObjectKind::Binding))
+        }
         _ => None,
     }
 }
@@ -220,11 +232,11 @@ impl AdmissionPolicies {
         group: &str,
         plural: &str,
     ) -> Option<Box<dyn CacheFollower>> {
-        let (are_mutating, are_bindings) = classify_resource(group, plural)?;
+        let (phase, kind) = classify_resource(group, plural)?;
         Some(Box::new(PolicyFollower {
             policies: self.clone(),
-            are_mutating,
-            are_bindings,
+            phase,
+            kind,
         }))
     }
 
@@ -247,16 +259,15 @@ impl AdmissionPolicies {
 
 struct PolicyFollower {
     policies: Arc<AdmissionPolicies>,
-    are_mutating: bool,
-    are_bindings: bool,
+    phase: AdmissionPhase,
+    kind: PolicyObjectKind,
 }
 
 impl PolicyFollower {
     fn list(&self) -> &PolicyList {
-        if self.are_mutating {
-            &self.policies.mutating
-        } else {
-            &self.policies.validating
+        match self.phase {
+            AdmissionPhase::Mutating => &self.policies.mutating,
+            AdmissionPhase::Validating => &self.policies.validating,
         }
     }
 }
@@ -264,18 +275,17 @@ impl PolicyFollower {
 impl CacheFollower for PolicyFollower {
     fn on_reload(&self, entries: &mut dyn Iterator<Item = &Entry>) {
         let mut state = self.list().0.write();
-        if self.are_bindings {
-            state.bindings.clear();
-        } else {
-            state.policies.clear();
+        match self.kind {
+            PolicyObjectKind::Policy => state.policies.clear(),
+            PolicyObjectKind::Binding => state.bindings.clear(),
         }
-        entries.for_each(|entry| state.set(self.are_bindings, &entry.name, Some(entry)));
+        entries.for_each(|entry| state.set(self.kind, &entry.name, Some(entry)));
         state.rebuild_bound_policies();
     }
 
     fn on_change(&self, key: &str, new: Option<&Entry>) {
         let mut state = self.list().0.write();
-        state.set(self.are_bindings, key, new);
+        state.set(self.kind, key, new);
         state.rebuild_bound_policies();
     }
 }

@@ -12,7 +12,7 @@ use super::KindVersions;
 use super::compiled::Webhook;
 use super::response::{ReviewResponse, denial_error, parse_response};
 use super::review::ReviewRequest;
-use crate::admission::{AdmissionEffects, AdmissionRequest};
+use crate::admission::{AdmissionEffects, AdmissionPhase, AdmissionRequest};
 use crate::metrics::WebhookObservation;
 use crate::webhook_client::{PostError, WebhookClient, WebhookPost};
 
@@ -81,7 +81,7 @@ impl WebhookCall<'_> {
     pub(in crate::admission) async fn run(
         &self,
         request: &AdmissionRequest<'_>,
-        is_mutating: bool,
+        phase: AdmissionPhase,
     ) -> WebhookOutcome {
         let (name, started) = (&self.webhook.name, Instant::now());
         let mut outcome = WebhookOutcome {
@@ -90,7 +90,7 @@ impl WebhookCall<'_> {
             audit_annotations: Vec::new(),
             failed_open_webhook: None,
         };
-        let (error_type, code) = match self.admit(request, is_mutating, &mut outcome).await {
+        let (error_type, code) = match self.admit(request, phase, &mut outcome).await {
             Ok(object) => {
                 outcome.result = Ok(object);
                 ("", 200)
@@ -118,7 +118,7 @@ impl WebhookCall<'_> {
         };
         self.client.metrics.observe(&WebhookObservation {
             name,
-            is_mutating,
+            phase,
             operation: request.operation.name(),
             is_rejected: outcome.result.is_err(),
             error_type,
@@ -131,7 +131,7 @@ impl WebhookCall<'_> {
     async fn admit(
         &self,
         request: &AdmissionRequest<'_>,
-        is_mutating: bool,
+        phase: AdmissionPhase,
         outcome: &mut WebhookOutcome,
     ) -> Result<Option<Value>, CallError> {
         let webhook = self.webhook;
@@ -164,7 +164,7 @@ impl WebhookCall<'_> {
             PostError::NotUsable(why) => why,
             PostError::Failed(why) => format!("failed to call webhook: {why}"),
         });
-        let response = response.and_then(|a| parse_response(&a, version, &uid, is_mutating));
+        let response = response.and_then(|a| parse_response(&a, version, &uid, phase));
         let ReviewResponse {
             is_allowed,
             status,

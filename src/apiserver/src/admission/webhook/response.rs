@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::review::{GROUP, KIND};
+use crate::admission::AdmissionPhase;
 use crate::webhook_client::ReviewVersion;
 
 /// The only supported patch type.
@@ -54,7 +55,7 @@ pub(super) fn parse_response(
     body: &[u8],
     version: ReviewVersion,
     uid: &str,
-    is_mutating: bool,
+    phase: AdmissionPhase,
 ) -> Result<ReviewResponse, String> {
     let review = kontiki_schema::json::parse(body)
         .map_err(|e| {
@@ -100,7 +101,7 @@ pub(super) fn parse_response(
     }
     let patch = response.patch.unwrap_or_default();
     if version == ReviewVersion::V1 {
-        check_patch_type(&patch, response.patch_type.as_deref(), is_mutating).map_err(invalid)?;
+        check_patch_type(&patch, response.patch_type.as_deref(), phase).map_err(invalid)?;
     }
     let patch = BASE64_STANDARD.decode(patch);
     let patch =
@@ -108,7 +109,10 @@ pub(super) fn parse_response(
     Ok(ReviewResponse {
         is_allowed: response.allowed.unwrap_or(false),
         status: response.status.filter(|s| !s.is_null()),
-        patch: if is_mutating { patch } else { Vec::new() },
+        patch: match phase {
+            AdmissionPhase::Mutating => patch,
+            AdmissionPhase::Validating => Vec::new(),
+        },
         warnings: response.warnings.unwrap_or_default(),
         audit_annotations: response.audit_annotations.unwrap_or_default(),
     })
@@ -118,23 +122,25 @@ pub(super) fn parse_response(
 fn check_patch_type(
     patch: &str,
     patch_type: Option<&str>,
-    is_mutating: bool,
+    phase: AdmissionPhase,
 ) -> Result<(), String> {
-    match (is_mutating, patch.is_empty(), patch_type) {
-        (false, false, _) => Err("validating webhook may not return response.patch".into()),
-        (false, true, Some(_)) => {
+    match (phase, patch.is_empty(), patch_type) {
+        (AdmissionPhase::Validating, false, _) => {
+            Err("validating webhook may not return response.patch".into())
+        }
+        (AdmissionPhase::Validating, true, Some(_)) => {
             Err("validating webhook may not return response.patchType".into())
         }
-        (true, false, None) => {
+        (AdmissionPhase::Mutating, false, None) => {
             Err("webhook returned response.patch but not response.patchType".into())
         }
-        (true, true, Some(_)) => {
+        (AdmissionPhase::Mutating, true, Some(_)) => {
             Err("webhook returned response.patchType but not response.patch".into())
         }
-        (true, false, Some("")) => {
+        (AdmissionPhase::Mutating, false, Some("")) => {
             Err("webhook returned invalid response.patchType of \"\"".into())
         }
-        (true, false, Some(other)) if other != JSON_PATCH => {
+        (AdmissionPhase::Mutating, false, Some(other)) if other != JSON_PATCH => {
             Err(format!("unsupported patch type {other:?}"))
         }
         _ => Ok(()),
@@ -171,10 +177,10 @@ mod tests {
 
     fn parse(
         version: ReviewVersion,
-        is_mutating: bool,
+        phase: AdmissionPhase,
         review: &Value,
     ) -> Result<ReviewResponse, String> {
-        parse_response(review.to_string().as_bytes(), version, "1", is_mutating)
+        parse_response(review.to_string().as_bytes(), version, "1", phase)
     }
 
     #[test]
@@ -187,11 +193,18 @@ mod tests {
             ..ReviewResponse::default()
         };
         let ok = json!({"uid": "1", "allowed": true});
-        assert_eq!(parse(ReviewVersion::V1, false, &v1(ok)), Ok(allowed(b"")));
+        assert_eq!(
+            parse(ReviewVersion::V1, AdmissionPhase::Validating, &v1(ok)),
+            Ok(allowed(b""))
+        );
         let patched =
             json!({"uid": "1", "allowed": true, "patchType": "JSONPatch", "patch": "W10="});
         assert_eq!(
-            parse(ReviewVersion::V1, true, &v1(patched.clone())),
+            parse(
+                ReviewVersion::V1,
+                AdmissionPhase::Mutating,
+                &v1(patched.clone())
+            ),
             Ok(allowed(b"[]"))
         );
         let old = answer(
@@ -199,24 +212,26 @@ mod tests {
             json!({"allowed": true, "patch": "W10="}),
         );
         assert_eq!(
-            parse(ReviewVersion::V1Beta1, true, &old),
+            parse(ReviewVersion::V1Beta1, AdmissionPhase::Mutating, &old),
             Ok(allowed(b"[]"))
         );
 
         let invalid = "received invalid webhook response: ";
-        for (is_mutating, review, expected) in [
-            (true, old, "failed to call webhook: converting (v1beta1.AdmissionReview) to (v1.AdmissionReview): unknown conversion".to_owned()),
-            (true, v1(Value::Null), format!("{invalid}webhook response was absent")),
-            (true, v1(json!({"uid": "2"})), format!("{invalid}expected response.uid=\"1\", got \"2\"")),
-            (true, json!({"response": {"uid": "1"}}), format!("{invalid}expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got /, Kind=")),
-            (false, v1(patched), format!("{invalid}validating webhook may not return response.patch")),
-            (true, v1(json!({"uid": "1", "patch": "W10="})), format!("{invalid}webhook returned response.patch but not response.patchType")),
-            (true, v1(json!({"uid": "1", "patch": "W10=", "patchType": "Merge"})), format!("{invalid}unsupported patch type \"Merge\"")),
+        for (phase, review, expected) in [
+            (AdmissionPhase::Mutating, old, "failed to call webhook: converting (v1beta1.AdmissionReview) to (v1.AdmissionReview): unknown conversion".to_owned()),
+            (AdmissionPhase::Mutating, v1(Value::Null), format!("{invalid}webhook response was absent")),
+            (AdmissionPhase::Mutating, v1(json!({"uid": "2"})), format!("{invalid}expected response.uid=\"1\", got \"2\"")),
+            (AdmissionPhase::Mutating, json!({"response": {"uid": "1"}}), format!("{invalid}expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got /, Kind=")),
+            (AdmissionPhase::Validating, v1(patched), format!("{invalid}validating webhook may not return response.patch")),
+            (AdmissionPhase::Mutating, v1(json!({"uid": "1", "patch": "W10="})), format!("{invalid}webhook returned response.patch but not response.patchType")),
+            (AdmissionPhase::Mutating, v1(json!({"uid": "1", "patch": "W10=", "patchType": "Merge"})), format!("{invalid}unsupported patch type \"Merge\"")),
         ] {
-            assert_eq!(parse(ReviewVersion::V1, is_mutating, &review), Err(expected));
+            assert_eq!(parse(ReviewVersion::V1, phase, &review), Err(expected));
         }
         for garbage in [&b"<html>"[..], b"", b"[]", b"null", b"{\"response\": 1}"] {
-            assert!(parse_response(garbage, ReviewVersion::V1, "1", true).is_err());
+            assert!(
+                parse_response(garbage, ReviewVersion::V1, "1", AdmissionPhase::Mutating).is_err()
+            );
         }
     }
 
