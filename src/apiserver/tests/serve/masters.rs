@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -37,7 +37,7 @@ pub(super) struct LaggingStore {
 struct LaggingStoreState {
     /// Whether changes are delayed until a read needs them.
     is_delaying: AtomicBool,
-    fault: AtomicU8,
+    fault: Mutex<Option<StoreFault>>,
     state: Mutex<AppliedChanges>,
 }
 
@@ -49,12 +49,16 @@ struct AppliedChanges {
     observer: Option<Arc<dyn Observer>>,
 }
 
-/// No quorum: reads and writes fail.
-const NO_QUORUM: u8 = 1;
-/// Writes succeed, but their responses are lost.
-const RESPONSES_LOST: u8 = 2;
-/// Reads never return.
-const READS_HANG: u8 = 3;
+/// A failure that a [`LaggingStore`] simulates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StoreFault {
+    /// Reads and writes fail.
+    NoQuorum,
+    /// Writes succeed, but their responses are lost.
+    ResponsesLost,
+    /// Reads never return.
+    ReadsHang,
+}
 
 impl LaggingStoreState {
     fn flush(&self) {
@@ -96,19 +100,26 @@ impl LaggingStore {
         })
     }
 
-    fn set_delay_changes(&self, on: bool) {
-        self.shared.is_delaying.store(on, Ordering::SeqCst);
-        if !on {
-            self.shared.flush();
-        }
+    fn delay_changes(&self) {
+        self.shared.is_delaying.store(true, Ordering::SeqCst);
     }
 
-    fn inject_fault(&self, fault: u8) {
-        self.shared.fault.store(fault, Ordering::SeqCst);
+    /// Delivers the delayed changes, and later ones at once.
+    fn deliver_changes(&self) {
+        self.shared.is_delaying.store(false, Ordering::SeqCst);
+        self.shared.flush();
     }
 
-    fn current_fault(&self) -> u8 {
-        self.shared.fault.load(Ordering::SeqCst)
+    fn inject_fault(&self, fault: StoreFault) {
+        *self.shared.fault.lock() = Some(fault);
+    }
+
+    fn clear_fault(&self) {
+        *self.shared.fault.lock() = None;
+    }
+
+    fn current_fault(&self) -> Option<StoreFault> {
+        *self.shared.fault.lock()
     }
 }
 
@@ -121,12 +132,12 @@ fn no_quorum_error() -> StoreError {
 #[async_trait]
 impl Store for LaggingStore {
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, StoreError> {
-        if self.current_fault() == NO_QUORUM {
+        if self.current_fault() == Some(StoreFault::NoQuorum) {
             return Err(no_quorum_error());
         }
         let outcome = self.store.txn(txn).await;
         self.shared.flush();
-        if self.current_fault() == RESPONSES_LOST {
+        if self.current_fault() == Some(StoreFault::ResponsesLost) {
             let reason = "the answer was lost, on purpose".into();
             return Err(StoreError::OutcomeUnknown { reason });
         }
@@ -135,9 +146,9 @@ impl Store for LaggingStore {
 
     async fn read_index(&self) -> Result<Revision, StoreError> {
         match self.current_fault() {
-            NO_QUORUM => return Err(no_quorum_error()),
-            READS_HANG => std::future::pending().await,
-            _ => {}
+            Some(StoreFault::NoQuorum) => return Err(no_quorum_error()),
+            Some(StoreFault::ReadsHang) => std::future::pending().await,
+            Some(StoreFault::ResponsesLost) | None => {}
         }
         let revision = self.store.read_index().await?;
         self.shared.flush();
@@ -327,8 +338,8 @@ async fn no_object_is_created_in_a_namespace_that_another_master_deletes() {
         .create(known::namespaces(), "", &ns)
         .await
         .expect("created");
-    lagging_store.set_delay_changes(false);
-    lagging_store.set_delay_changes(true);
+    lagging_store.deliver_changes();
+    lagging_store.delay_changes();
     in_process_client(&a)
         .delete(known::namespaces(), "", "ns", &DeleteOptions::default())
         .await
@@ -354,8 +365,8 @@ async fn pods_have_the_limits_of_a_limitrange_that_another_master_has_just_creat
     };
     let account = json!({"metadata": {"name": "default"}});
     create(&a, "serviceaccounts", account).await;
-    lagging_store.set_delay_changes(false);
-    lagging_store.set_delay_changes(true);
+    lagging_store.deliver_changes();
+    lagging_store.delay_changes();
     let limit = json!({"type": "Container", "default": {"cpu": "1"}});
     let range = json!({"metadata": {"name": "r"}, "spec": {"limits": [limit]}});
     create(&a, "limitranges", range).await;
@@ -375,7 +386,7 @@ async fn decisions_do_not_depend_on_a_stale_cache() {
         .send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
         .await
         .json();
-    lagging_store.set_delay_changes(true);
+    lagging_store.delay_changes();
     let path = format!("{CONFIGMAPS}/a");
     let two = json!({"data": {"x": "2"}});
     let changed = a.send_as_admin(Method::PATCH, &path, two).await.json();
@@ -442,7 +453,7 @@ async fn reads_wait_for_revisions_of_other_masters() {
         .send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
         .await
         .json();
-    lagging_store.set_delay_changes(true);
+    lagging_store.delay_changes();
     let second = a
         .send_as_admin(Method::POST, CONFIGMAPS, configmap("b"))
         .await
@@ -483,7 +494,7 @@ async fn reads_wait_for_revisions_of_other_masters() {
     let exact = format!("{list_at_revision}&resourceVersionMatch=Exact");
     let release_changes = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        lagging_store.set_delay_changes(false);
+        lagging_store.deliver_changes();
     };
     let (list, one, exact, watched, ()) = tokio::join!(
         b.send_as_admin(Method::GET, &list_at_revision, Value::Null),
@@ -498,7 +509,7 @@ async fn reads_wait_for_revisions_of_other_masters() {
     let text = String::from_utf8_lossy(&watched.body).into_owned();
     assert_eq!(text.matches("\"ADDED\"").count(), 1, "{text}");
     // Without a resourceVersion the newest state is read.
-    lagging_store.set_delay_changes(true);
+    lagging_store.delay_changes();
     a.send_as_admin(Method::POST, CONFIGMAPS, configmap("c"))
         .await;
     let newest = b.send_as_admin(Method::GET, CONFIGMAPS, Value::Null).await;
@@ -513,7 +524,7 @@ async fn reads_wait_for_revisions_of_other_masters() {
     let token = page["metadata"]["continue"]
         .as_str()
         .expect("there is more");
-    lagging_store.set_delay_changes(false);
+    lagging_store.deliver_changes();
     let rest = b
         .send_as_admin(
             Method::GET,
@@ -533,7 +544,7 @@ async fn a_master_without_a_quorum_is_unavailable() {
     let (a, b, lagging_store) = start_two_masters().await;
     a.send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))
         .await;
-    lagging_store.inject_fault(NO_QUORUM);
+    lagging_store.inject_fault(StoreFault::NoQuorum);
     for (method, path, body) in [
         (Method::GET, CONFIGMAPS.to_owned(), Value::Null),
         (Method::POST, CONFIGMAPS.to_owned(), configmap("b")),
@@ -586,7 +597,7 @@ async fn a_master_without_a_quorum_is_unavailable() {
     );
 
     // Requests do not wait forever for a store that does not answer.
-    lagging_store.inject_fault(READS_HANG);
+    lagging_store.inject_fault(StoreFault::ReadsHang);
     let started = std::time::Instant::now();
     assert_eq!(
         b.send_as_admin(Method::GET, "/readyz", Value::Null)
@@ -603,7 +614,7 @@ async fn a_master_without_a_quorum_is_unavailable() {
     );
 
     // The outcome of the write is unknown: it is reported as neither a success nor a rejection.
-    lagging_store.inject_fault(RESPONSES_LOST);
+    lagging_store.inject_fault(StoreFault::ResponsesLost);
     let lost = b
         .send_as_admin(Method::POST, CONFIGMAPS, configmap("lost"))
         .await;
@@ -629,7 +640,7 @@ async fn a_master_without_a_quorum_is_unavailable() {
         ),
         "{e:?}"
     );
-    lagging_store.inject_fault(0);
+    lagging_store.clear_fault();
     assert_eq!(
         b.send_as_admin(Method::GET, "/readyz", Value::Null)
             .await
