@@ -22,6 +22,13 @@ const API_VERSIONS: [&str; 2] = [
 ];
 const ISSUERS_MAX: usize = 64;
 
+/// Whether a mapping from a claim has a `prefix`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ClaimPrefix {
+    Required,
+    Forbidden,
+}
+
 /// An invalid configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigurationError {
@@ -167,11 +174,21 @@ impl ConfigurationValidator {
         let (required_claims, claim_rules) =
             self.parse_claim_rules(&rules_path, fields.claim_validation_rules);
         let (mappings_path, mappings) = (path.child("claimMappings"), fields.claim_mappings);
-        // The last argument says whether a claim needs a `prefix`.
-        let username =
-            self.parse_mapping(&mappings_path.child("username"), mappings.username, true);
-        let groups = self.parse_mapping(&mappings_path.child("groups"), mappings.groups, true);
-        let uid = self.parse_mapping(&mappings_path.child("uid"), mappings.uid, false);
+        let username = self.parse_mapping(
+            &mappings_path.child("username"),
+            mappings.username,
+            ClaimPrefix::Required,
+        );
+        let groups = self.parse_mapping(
+            &mappings_path.child("groups"),
+            mappings.groups,
+            ClaimPrefix::Required,
+        );
+        let uid = self.parse_mapping(
+            &mappings_path.child("uid"),
+            mappings.uid,
+            ClaimPrefix::Forbidden,
+        );
         let extra = self.parse_extra(&mappings_path.child("extra"), mappings.extra);
         let rules_path = path.child("userValidationRules");
         let user_rules = self.parse_user_rules(&rules_path, fields.user_validation_rules);
@@ -306,26 +323,28 @@ impl ConfigurationValidator {
         }
     }
 
-    /// Compiles a CEL expression over `variable`, or records its error. With `is_rule` its result must be a bool.
-    fn compile_expression(
-        &mut self,
-        path: &Path,
-        variable: &str,
-        source: &str,
-        is_rule: bool,
-    ) -> Option<Expression> {
-        let compiled = Expression::compile(variable, source, is_rule);
+    /// Compiles a CEL expression that maps claims to a user attribute, or records its error.
+    fn compile_mapping(&mut self, path: &Path, source: &str) -> Option<Expression> {
+        let compiled = Expression::compile("claims", source);
         compiled
             .map_err(|why| self.invalid(path, source, &why))
             .ok()
     }
 
-    /// Parses the claim or expression for a user attribute; `None` if neither is set. With `is_prefixed`, a claim requires a `prefix`.
+    /// Compiles the CEL expression of a validation rule over `variable`, or records its error.
+    fn compile_rule(&mut self, path: &Path, variable: &str, source: &str) -> Option<Expression> {
+        let compiled = Expression::compile_rule(variable, source);
+        compiled
+            .map_err(|why| self.invalid(path, source, &why))
+            .ok()
+    }
+
+    /// Parses the claim or expression for a user attribute; `None` if neither is set.
     fn parse_mapping(
         &mut self,
         path: &Path,
         fields: MappingFields,
-        is_prefixed: bool,
+        claim_prefix: ClaimPrefix,
     ) -> Option<Mapping> {
         match (fields.claim.is_empty(), fields.expression.is_empty()) {
             (true, true) => None,
@@ -339,14 +358,14 @@ impl ConfigurationValidator {
                     self.invalid(&path.child("prefix"), prefix, detail);
                 }
                 let expression_path = path.child("expression");
-                self.compile_expression(&expression_path, "claims", &fields.expression, false)
+                self.compile_mapping(&expression_path, &fields.expression)
                     .map(Mapping::Expression)
             }
             (false, true) => {
-                if fields.prefix.is_some() && !is_prefixed {
+                if fields.prefix.is_some() && claim_prefix == ClaimPrefix::Forbidden {
                     self.invalid(&path.child("prefix"), "", "may not be specified here");
                 }
-                if fields.prefix.is_none() && is_prefixed {
+                if fields.prefix.is_none() && claim_prefix == ClaimPrefix::Required {
                     let detail = "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
                     self.required(&path.child("prefix"), detail);
                 }
@@ -372,8 +391,7 @@ impl ConfigurationValidator {
                 self.required(&field_path, "");
                 continue;
             }
-            let expression =
-                self.compile_expression(&field_path, "claims", &entry.value_expression, false);
+            let expression = self.compile_mapping(&field_path, &entry.value_expression);
             compiled.extend(expression.map(|x| (entry.key, x)));
         }
         compiled
@@ -411,7 +429,7 @@ impl ConfigurationValidator {
         rules: Vec<ClaimRuleFields>,
     ) -> (Vec<(String, String)>, Vec<Rule>) {
         let (mut claims, mut compiled) = (Vec::new(), Vec::new());
-        let mut seen = BTreeSet::new();
+        let (mut seen_claims, mut seen_expressions) = (BTreeSet::new(), BTreeSet::new());
         for (i, rule) in rules.into_iter().enumerate() {
             let rule_path = path.index(i);
             match (rule.claim.is_empty(), rule.expression.is_empty()) {
@@ -428,8 +446,7 @@ impl ConfigurationValidator {
                         let detail = "may not be specified when claim is set";
                         self.invalid(&rule_path.child("message"), &rule.message, detail);
                     }
-                    // `seen` holds claims (with `true`) and expressions (with `false`).
-                    if !seen.insert((true, rule.claim.clone())) {
+                    if !seen_claims.insert(rule.claim.clone()) {
                         self.duplicate(&rule_path.child("claim"), &rule.claim);
                     }
                     claims.push((rule.claim, rule.required_value));
@@ -444,12 +461,11 @@ impl ConfigurationValidator {
                         );
                     }
                     let rule_path = rule_path.child("expression");
-                    if !seen.insert((false, rule.expression.clone())) {
+                    if !seen_expressions.insert(rule.expression.clone()) {
                         self.duplicate(&rule_path, &rule.expression);
                         continue;
                     }
-                    let expression =
-                        self.compile_expression(&rule_path, "claims", &rule.expression, true);
+                    let expression = self.compile_rule(&rule_path, "claims", &rule.expression);
                     compiled.extend(expression.map(|expression| Rule {
                         expression,
                         message: rule.message,
@@ -472,7 +488,7 @@ impl ConfigurationValidator {
                 self.duplicate(&rule_path, &rule.expression);
                 continue;
             }
-            let expression = self.compile_expression(&rule_path, "user", &rule.expression, true);
+            let expression = self.compile_rule(&rule_path, "user", &rule.expression);
             compiled.extend(expression.map(|expression| Rule {
                 expression,
                 message: rule.message,

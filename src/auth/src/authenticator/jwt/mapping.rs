@@ -39,25 +39,30 @@ pub(super) struct Expression {
 }
 
 impl Expression {
-    /// Compiles an expression. With `is_rule` its result must be a bool.
+    /// Compiles an expression with a result of any type.
     ///
     /// # Errors
     /// The expression is invalid.
-    pub(super) fn compile(
-        variable: &str,
-        source: &str,
-        is_rule: bool,
-    ) -> Result<Expression, String> {
+    pub(super) fn compile(variable: &str, source: &str) -> Result<Expression, String> {
         let environment = Environment::new().with_variable(variable, declaration(variable).clone());
         let program = Program::compile(&environment, source);
         let program = program.map_err(|e| format!("compilation failed: {e}"))?;
-        if is_rule && *program.result_type() != Type::Bool {
-            return Err("must evaluate to bool".into());
-        }
         Ok(Expression {
             source: source.to_owned(),
             program,
         })
+    }
+
+    /// Compiles the expression of a validation rule.
+    ///
+    /// # Errors
+    /// The expression is invalid, or its result is not a bool.
+    pub(super) fn compile_rule(variable: &str, source: &str) -> Result<Expression, String> {
+        let expression = Expression::compile(variable, source)?;
+        if *expression.program.result_type() != Type::Bool {
+            return Err("must evaluate to bool".into());
+        }
+        Ok(expression)
     }
 
     /// Whether the expression reads this claim.
