@@ -24,6 +24,10 @@ pattern!(
     SUBDOMAIN,
     r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*"
 );
+pattern!(
+    SUBDOMAIN_WITH_UNDERSCORES,
+    r"_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*"
+);
 pattern!(LABEL_1035, "[a-z]([-a-z0-9]*[a-z0-9])?");
 pattern!(QUALIFIED, "([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]");
 pattern!(LABEL_VALUE, "(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?");
@@ -94,6 +98,23 @@ pub fn dns1123_subdomain(s: &str) -> Vec<String> {
             "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must \
              start and end with an alphanumeric character",
             r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*",
+            &["example.com"],
+        ));
+    }
+    errors
+}
+
+/// A DNS-1123 subdomain whose labels may start with an underscore and contain more of them: search domains of pods.
+pub fn dns1123_subdomain_with_underscores(s: &str) -> Vec<String> {
+    let mut errors = Vec::new();
+    if s.len() > DNS_SUBDOMAIN_BYTES_MAX {
+        errors.push(too_long(DNS_SUBDOMAIN_BYTES_MAX));
+    }
+    if !SUBDOMAIN_WITH_UNDERSCORES.is_match(s) {
+        errors.push(regex_error(
+            "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and \
+             must start and end with an alphanumeric character",
+            r"_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*",
             &["example.com"],
         ));
     }

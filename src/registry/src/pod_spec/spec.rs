@@ -280,12 +280,12 @@ fn validate_dns(errors: &mut Errors, at: &Path, spec: &Value) {
     }
     for (i, s) in searches.iter().filter_map(Value::as_str).enumerate() {
         if s != "." {
-            let normalized: String = s.trim_end_matches('.').replace('_', "-");
+            let domain = s.strip_suffix('.').unwrap_or(s);
             add_invalid(
                 errors,
                 &at.child("searches").index(i),
-                s,
-                names::dns1123_subdomain(&normalized),
+                domain,
+                names::dns1123_subdomain_with_underscores(domain),
             );
         }
     }
@@ -358,6 +358,21 @@ mod tests {
             error_fields(json!({"dnsConfig": {"nameservers": ["x"]}})),
             ["spec.dnsConfig.nameservers[0]"]
         );
+    }
+
+    #[test]
+    fn search_domains_may_have_underscores_and_one_final_dot() {
+        let errors_of = |domain: &str| error_fields(json!({"dnsConfig": {"searches": [domain]}}));
+        for domain in ["_sip._tcp.example.com", "a_b.example.com.", "."] {
+            assert!(errors_of(domain).is_empty(), "{domain}");
+        }
+        for domain in ["__a.com", "a_.com", "_", "a.com..", ""] {
+            assert_eq!(
+                errors_of(domain),
+                ["spec.dnsConfig.searches[0]"],
+                "{domain}"
+            );
+        }
     }
 
     #[test]
