@@ -12,7 +12,7 @@ use super::{containers, resources, scheduling, security, volumes};
 use crate::fields::get_field;
 use crate::validation::{
     Errors, add_invalid, not_supported_unsorted, validate_ip, validate_labels,
-    validate_non_negative, validate_template_metadata,
+    validate_template_metadata,
 };
 
 const NAMESERVERS_MAX: usize = 3;
@@ -101,7 +101,6 @@ pub(crate) fn validate_pod_spec(errors: &mut Errors, at: &Path, spec: &Value) {
     );
     validate_names(errors, at, spec);
     validate_hostname_override(errors, &at.child("hostnameOverride"), spec);
-    validate_non_negative(errors, at, spec, "terminationGracePeriodSeconds");
     if let Some(n) = int(spec, &["activeDeadlineSeconds"])
         && !(1..=i64::from(i32::MAX)).contains(&n)
     {
@@ -373,6 +372,11 @@ mod tests {
                 "{domain}"
             );
         }
+    }
+
+    #[test]
+    fn a_negative_grace_period_is_valid() {
+        assert!(error_fields(json!({"terminationGracePeriodSeconds": -1})).is_empty());
     }
 
     #[test]
