@@ -72,7 +72,12 @@ fn time_zone(name: &str) -> Option<TimeZone> {
     let is_west = hours.starts_with('-');
     let hours: i32 = hours.parse().ok()?;
     let minutes: i32 = minutes.parse().ok()?;
-    let minutes = hours.checked_mul(60)? + if is_west { -minutes } else { minutes };
+    let minutes = if is_west {
+        minutes.checked_neg()?
+    } else {
+        minutes
+    };
+    let minutes = hours.checked_mul(60)?.checked_add(minutes)?;
     let offset = Offset::from_seconds(minutes.checked_mul(60)?).ok()?;
     Some(TimeZone::fixed(offset))
 }
@@ -102,4 +107,17 @@ fn timestamp_part<'a>(function: &str, at: &Zoned) -> Option<Value<'a>> {
         "getMilliseconds" => at.millisecond(),
         _ => return None,
     })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offsets_that_overflow_are_no_time_zones() {
+        for name in ["1:2147483647", "-1:-2147483648", "-1:2147483647"] {
+            assert!(time_zone(name).is_none(), "{name}");
+        }
+        assert!(time_zone("-01:30").is_some());
+    }
 }
