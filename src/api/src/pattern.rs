@@ -1,6 +1,6 @@
 //! Translates regular expressions in Go's syntax (RE2), which OpenAPI schemas use, to the syntax of the `regex` crate. No I/O.
 //!
-//! The syntaxes differ in their escapes, in nested character classes, and in `\d`, `\w` and `\s`, which match only ASCII in Go.
+//! The syntaxes differ in their escapes, in nested character classes, and in `\d`, `\w`, `\s`, `\b` and `\B`, which match only ASCII in Go.
 //!
 //! A `token_start` is the remaining input from the start of the current token on; errors quote from it.
 
@@ -272,13 +272,13 @@ impl<'a> Translation<'a> {
 
     fn escape(&mut self, token_start: &'a str) -> Result<(), String> {
         match self.rest.chars().next() {
-            Some(c @ ('A' | 'z' | 'B')) => {
+            Some(c @ ('A' | 'z')) => {
                 self.next_char();
                 self.out.push_str(&format!("\\{c}"));
             }
-            Some('b') => {
+            Some(c @ ('b' | 'B')) => {
                 self.next_char();
-                self.out.push_str("(?-u:\\b)");
+                self.out.push_str(&format!("(?-u:\\{c})"));
             }
             Some('Q') => {
                 self.next_char();
@@ -469,6 +469,8 @@ mod tests {
             (r"^\d{2,3}$", "123", "١٢"),
             (r"^[\w.-]+$", "a_1.-", "ä"),
             (r"^\W$", "ä", "a"),
+            (r"^a\b", "aä", "ab"),
+            (r"^a\B", "ab", "aä"),
             (r"^a{,2}$", "a{,2}", "aa"),
             (r"^\x41\x{42}\103$", "ABC", "abc"),
             (r"^(?P<n>a)(?i:B)$", "ab", "Ab"),
