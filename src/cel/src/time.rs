@@ -59,6 +59,55 @@ pub(crate) fn parse_duration(text: &str) -> Option<i64> {
     (!text.is_empty() && text != "-" && text != "+").then_some(total * sign)
 }
 
+/// The units of OpenAPI's format `duration`: the abbreviations, the start of the full name, and the nanoseconds.
+const FIELD_UNITS: [(&[&str], &str, i64); 8] = [
+    (&["ns"], "nano", 1),
+    (&["us", "µs"], "micro", 1_000),
+    (&["ms"], "milli", 1_000_000),
+    (&["s"], "sec", 1_000_000_000),
+    (&["m"], "min", 60_000_000_000),
+    (&["h", "hr"], "hour", 3_600_000_000_000),
+    (&["d"], "day", 86_400_000_000_000),
+    (&["w", "wk"], "week", 604_800_000_000_000),
+];
+
+/// The nanoseconds of a field with the format `duration`: Go's syntax, or whole numbers with units, as in `7d` and `1 week 2 days`.
+pub(crate) fn parse_duration_field(text: &str) -> Option<i64> {
+    parse_duration(text).or_else(|| parse_numbers_with_units(text))
+}
+
+/// As upstream, this skips numbers with an unknown unit, but needs one known unit.
+fn parse_numbers_with_units(text: &str) -> Option<i64> {
+    if text.len() > DURATION_BYTES_MAX {
+        return None;
+    }
+    let mut total: Option<i64> = None;
+    let mut rest = text.trim_ascii();
+    while !rest.is_empty() {
+        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
+        let number: i64 = number.parse().ok()?;
+        let after = after.trim_ascii_start();
+        let unit_end = after.find(|c: char| !c.is_ascii_alphabetic() && c != 'µ');
+        let (unit, after) = after.split_at(unit_end.unwrap_or(after.len()));
+        if unit.is_empty() {
+            return None;
+        }
+        let unit = unit.to_ascii_lowercase();
+        let known = FIELD_UNITS.iter().find(|(abbreviations, name, _)| {
+            abbreviations.contains(&unit.as_str()) || unit.starts_with(*name)
+        });
+        if let Some((_, _, nanos)) = known {
+            total = Some(
+                number
+                    .checked_mul(*nanos)?
+                    .checked_add(total.unwrap_or(0))?,
+            );
+        }
+        rest = after.trim_ascii_start();
+    }
+    total
+}
+
 /// Formats a duration in seconds, as in `5400s`.
 pub(crate) fn format_duration(nanos: i64) -> String {
     let sign = if nanos < 0 { "-" } else { "" };
@@ -99,6 +148,20 @@ pub(crate) fn from_base64(text: &str) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn duration_fields_may_have_days_weeks_and_full_unit_names() {
+        for (text, in_go) in [
+            ("1.5h", "90m"),
+            ("1d12h", "36h"),
+            (" 1 Week 2 days", "216h"),
+        ] {
+            assert_eq!(parse_duration_field(text), parse_duration(in_go), "{text}");
+        }
+        for text in ["", "5", "1x", "d", "1.5d", "99999999999w"] {
+            assert_eq!(parse_duration_field(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn durations_are_parsed_and_formatted_as_in_go() {

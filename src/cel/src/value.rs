@@ -467,7 +467,7 @@ fn element_declaration(declaration: &Declaration) -> &Declaration {
 fn from_text<'a>(text: &'a str, kind: &Type) -> EvaluationResult<'a> {
     let value = match kind {
         Type::Bytes => time::from_base64(text).map(|b| Value::Bytes(b.into())),
-        Type::Duration => time::parse_duration(text).map(Value::Duration),
+        Type::Duration => time::parse_duration_field(text).map(Value::Duration),
         Type::Timestamp => time::parse_date_or_time(text).map(Value::Timestamp),
         _ => Some(Value::String(Text::Borrowed(text))),
     };

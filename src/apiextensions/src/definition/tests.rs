@@ -144,6 +144,16 @@ fn defaults_must_pass_the_cel_rules() {
 }
 
 #[test]
+fn rules_can_read_a_default_duration_in_days() {
+    let field = json!({"type": "string", "format": "duration", "default": "7d",
+        "x-kubernetes-validations": [{"rule": "self == duration('168h')"}]});
+    assert_eq!(
+        errors(&definition(&[with_field(field)])),
+        Vec::<String>::new()
+    );
+}
+
+#[test]
 fn unsupported_fields_are_refused() {
     let text = json!({"type": "string"});
     let list = |more: Value| {
