@@ -154,6 +154,17 @@ fn rules_can_read_a_default_duration_in_days() {
 }
 
 #[test]
+fn a_default_is_charged_to_the_cost_budget_once() {
+    // Each rule costs 490,000, so together they take more than half of the budget.
+    let rules = vec![json!({"rule": "self.contains(self)"}); 11];
+    let field = json!({"type": "string", "maxLength": 7000, "default": "a".repeat(7000), "x-kubernetes-validations": rules});
+    assert_eq!(
+        errors(&definition(&[with_field(field)])),
+        Vec::<String>::new()
+    );
+}
+
+#[test]
 fn unsupported_fields_are_refused() {
     let text = json!({"type": "string"});
     let list = |more: Value| {

@@ -80,10 +80,13 @@ impl Evaluation {
     ) -> Result<(), Stopped> {
         if let Some(default) = schema.get("default") {
             // A default must be valid in a new object, and in an update that keeps it.
-            let error_count = self.errors.len();
+            let (error_count, budget_before) = (self.errors.len(), self.budget);
             self.evaluate(node, default, None, &at.child("default"))?;
             if self.errors.len() == error_count {
+                // Only the more expensive of the two evaluations is charged, as upstream does.
+                let budget_after_create = std::mem::replace(&mut self.budget, budget_before);
                 self.evaluate(node, default, Some(default), &at.child("default"))?;
+                self.budget = self.budget.min(budget_after_create);
             }
         }
         if let Some(items) = &node.items {
