@@ -248,8 +248,7 @@ fn qos_class(pod: &Value) -> &'static str {
         // Pod-level resources take precedence over container resources.
         count(pod_resources);
     } else {
-        // Containers and init containers; ephemeral containers have no resources.
-        for key in &defaults::CONTAINER_LIST_FIELDS[..2] {
+        for key in defaults::NON_EPHEMERAL_CONTAINER_FIELDS {
             for c in list(pod, &["spec", key]) {
                 count(c.get("resources").unwrap_or(&Value::Null));
             }

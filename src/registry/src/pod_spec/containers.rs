@@ -8,7 +8,7 @@ use kontiki_api::object::{get, int, is_true, list, text};
 use serde_json::Value;
 
 use super::env::{validate_env, validate_env_from, validate_file_key_ref_volumes};
-use super::probes::{validate_lifecycle, validate_probe};
+use super::probes::{ProbeRole, validate_lifecycle, validate_probe};
 use super::{ephemeral_containers, resources, restart_rules, security};
 use crate::fields::get_field;
 use crate::validation::{
@@ -90,13 +90,13 @@ fn validate_probes_and_lifecycle(errors: &mut Errors, at: &Path, container: &Val
     if let Some(l) = get_field(container, "lifecycle") {
         validate_lifecycle(errors, &at.child("lifecycle"), l);
     }
-    for (key, needs_one_success, grace_allowed) in [
-        ("livenessProbe", true, true),
-        ("readinessProbe", false, false),
-        ("startupProbe", true, true),
+    for (key, role) in [
+        ("livenessProbe", ProbeRole::Liveness),
+        ("readinessProbe", ProbeRole::Readiness),
+        ("startupProbe", ProbeRole::Startup),
     ] {
         if let Some(p) = get_field(container, key) {
-            validate_probe(errors, &at.child(key), p, needs_one_success, grace_allowed);
+            validate_probe(errors, &at.child(key), p, role);
         }
     }
 }

@@ -14,9 +14,9 @@ const FILE_MODE: i64 = 0o644;
 /// The default lifetime of projected service account tokens.
 const TOKEN_SECONDS: i64 = 3600;
 /// The fields of a pod spec with containers.
-/// The first two are those whose containers can have resources and ports.
-pub(crate) const CONTAINER_LIST_FIELDS: [&str; 3] =
-    ["containers", "initContainers", "ephemeralContainers"];
+const CONTAINER_LIST_FIELDS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
+/// The fields of a pod spec whose containers can have resources and ports.
+pub(crate) const NON_EPHEMERAL_CONTAINER_FIELDS: [&str; 2] = ["containers", "initContainers"];
 
 /// Sets the defaults of the pod template in the field `template` of a workload's spec.
 pub(crate) fn default_pod_template(spec: &mut Value) {
@@ -51,13 +51,13 @@ pub(crate) fn default_pod_spec(spec: &mut Value) {
 
 /// Sets the defaults that only pods get.
 pub(crate) fn default_pod_only_fields(spec: &mut Value) {
-    for key in &CONTAINER_LIST_FIELDS[..2] {
+    for key in NON_EPHEMERAL_CONTAINER_FIELDS {
         items_mut(spec, key).iter_mut().for_each(default_requests);
     }
     default_pod_level_requests(spec);
     default_value(spec, "enableServiceLinks", true);
     let host_network = is_true(spec, &["hostNetwork"]);
-    for key in &CONTAINER_LIST_FIELDS[..2] {
+    for key in NON_EPHEMERAL_CONTAINER_FIELDS {
         for c in items_mut(spec, key) {
             for port in items_mut(c, "ports").iter_mut().filter(|_| host_network) {
                 if let Some(n) = port

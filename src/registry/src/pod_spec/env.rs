@@ -125,8 +125,7 @@ fn validate_value_from(errors: &mut Errors, at: &Path, from: &Value, value: &str
         let at = at.child(key);
         match key {
             "fieldRef" => validate_field_ref(errors, &at, reference, &ENV_FIELD_PATHS),
-            // `false`: the reference is not in a volume.
-            "resourceFieldRef" => validate_resource_field_ref(errors, &at, reference, false),
+            "resourceFieldRef" => validate_resource_field_ref(errors, &at, reference),
             "fileKeyRef" => validate_file_key_ref(errors, &at, reference),
             _ => {
                 if text(reference, &["name"]).is_empty() {
@@ -234,16 +233,19 @@ pub(super) fn validate_field_ref(
     }
 }
 
-/// Validates a `resourceFieldRef`. In a volume, the reference has to name the container.
-pub(super) fn validate_resource_field_ref(
+/// Validates a `resourceFieldRef` in a volume, where it has to name the container.
+pub(super) fn validate_volume_resource_field_ref(
     errors: &mut Errors,
     at: &Path,
     reference: &Value,
-    is_in_volume: bool,
 ) {
-    if is_in_volume && text(reference, &["containerName"]).is_empty() {
+    if text(reference, &["containerName"]).is_empty() {
         return errors.push(Error::required(&at.child("containerName"), ""));
     }
+    validate_resource_field_ref(errors, at, reference);
+}
+
+fn validate_resource_field_ref(errors: &mut Errors, at: &Path, reference: &Value) {
     let resource = text(reference, &["resource"]);
     if resource.is_empty() {
         return errors.push(Error::required(&at.child("resource"), ""));

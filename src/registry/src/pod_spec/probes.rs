@@ -13,15 +13,15 @@ use crate::validation::{
 /// The types of handlers.
 const LIFECYCLE_HANDLERS: [&str; 4] = ["exec", "httpGet", "tcpSocket", "sleep"];
 
-/// Validates a probe. `needs_one_success` is true for probes whose `successThreshold` has to be 1, and `grace_allowed` for probes that may
-/// set `terminationGracePeriodSeconds`.
-pub(super) fn validate_probe(
-    errors: &mut Errors,
-    at: &Path,
-    probe: &Value,
-    needs_one_success: bool,
-    grace_allowed: bool,
-) {
+/// The purpose of a probe, which decides the fields that it may set.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ProbeRole {
+    Liveness,
+    Readiness,
+    Startup,
+}
+
+pub(super) fn validate_probe(errors: &mut Errors, at: &Path, probe: &Value, role: ProbeRole) {
     validate_handler(errors, at, probe, &["exec", "httpGet", "tcpSocket", "grpc"]);
     for key in [
         "initialDelaySeconds",
@@ -34,7 +34,7 @@ pub(super) fn validate_probe(
     }
     if let Some(n) = int(probe, &["terminationGracePeriodSeconds"]) {
         let path = at.child("terminationGracePeriodSeconds");
-        if !grace_allowed {
+        if role == ProbeRole::Readiness {
             errors.push(Error::invalid(
                 &path,
                 n,
@@ -45,7 +45,7 @@ pub(super) fn validate_probe(
         }
     }
     let successes = int(probe, &["successThreshold"]).unwrap_or(1);
-    if needs_one_success && successes != 1 {
+    if role != ProbeRole::Readiness && successes != 1 {
         errors.push(Error::invalid(
             &at.child("successThreshold"),
             successes,
@@ -158,7 +158,7 @@ mod tests {
 
     fn error_fields(p: Value) -> Vec<String> {
         let mut e = Errors::new();
-        validate_probe(&mut e, &Path::new("p"), &p, true, true);
+        validate_probe(&mut e, &Path::new("p"), &p, ProbeRole::Liveness);
         error_paths(&e)
     }
 

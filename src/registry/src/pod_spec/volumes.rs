@@ -10,7 +10,7 @@ use kontiki_api::names;
 use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
-use super::env::{validate_field_ref, validate_resource_field_ref};
+use super::env::{validate_field_ref, validate_volume_resource_field_ref};
 use crate::fields::get_field;
 use crate::validation::{
     Errors, add_invalid, not_supported_unsorted, validate_local_descending_path,
@@ -257,8 +257,7 @@ fn validate_downward_api(errors: &mut Errors, at: &Path, items: &[Value]) {
                 }
             }
             (None, Some(r)) => {
-                // `true`: the reference is in a volume.
-                validate_resource_field_ref(errors, &at.child("resourceFieldRef"), r, true);
+                validate_volume_resource_field_ref(errors, &at.child("resourceFieldRef"), r);
             }
             (None, None) => errors.push(Error::required(
                 &at.child("fieldRef"),
