@@ -57,7 +57,7 @@ pub(crate) fn check(
         ..
     } = checker;
     for known in &mut found.types {
-        *known = types.substitute(known, true);
+        *known = types.substitute_or_dyn(known);
     }
     if types.is_step_limit_exceeded() {
         errors.add(0, "the types of the expression are too complex");
@@ -165,7 +165,7 @@ impl Checker<'_> {
                 continue;
             };
             if !self.unifier.try_assign(&expected, &found) {
-                let (name, found) = (&field.name, self.unifier.substitute(&found, true));
+                let (name, found) = (&field.name, self.unifier.substitute_or_dyn(&found));
                 let problem = format!(
                     "expected type of field '{name}' is '{expected}' but provided type is '{found}'"
                 );
@@ -205,7 +205,7 @@ impl Checker<'_> {
         optional: bool,
     ) -> Type {
         let operand = self.check(operand);
-        let mut target = self.unifier.substitute(&operand, false);
+        let mut target = self.unifier.substitute(&operand);
         let mut optional = optional;
         if let Type::Optional(inner) = &target {
             optional = true;
@@ -233,7 +233,7 @@ impl Checker<'_> {
                 Type::Dyn
             }
         };
-        let found = self.unifier.substitute(&found, false);
+        let found = self.unifier.substitute(&found);
         if optional {
             Type::optional(found)
         } else {
@@ -289,7 +289,7 @@ impl Checker<'_> {
         let mut found = Type::Bool;
         for (arg, arg_type) in call.args.iter().zip(args) {
             if !self.unifier.try_assign(arg_type, &Type::Bool) {
-                let arg_type = self.unifier.substitute(arg_type, true);
+                let arg_type = self.unifier.substitute_or_dyn(arg_type);
                 let message = format!("expected type 'bool' but found '{arg_type}'");
                 self.errors.add(arg.position, message);
                 found = Type::Error;
@@ -322,7 +322,7 @@ impl Checker<'_> {
             }
             self.result.overloads[id as usize].push(&signature.id);
             let found = instantiate(&signature.result, first_variable);
-            let found = self.unifier.substitute(&found, false);
+            let found = self.unifier.substitute(&found);
             result = Some(match result {
                 None => found,
                 Some(earlier) if earlier == found => earlier,
@@ -339,7 +339,7 @@ impl Checker<'_> {
         is_member: bool,
         args: &[Type],
     ) -> Type {
-        let args = args.iter().map(|t| self.unifier.substitute(t, true));
+        let args = args.iter().map(|t| self.unifier.substitute_or_dyn(t));
         let mut args: Vec<String> = args.map(|t| t.to_string()).collect();
         let receiver = if is_member && !args.is_empty() {
             format!("{}.", args.remove(0))
@@ -418,7 +418,7 @@ impl Checker<'_> {
 
     fn check_fold(&mut self, fold: &mut Fold) -> Type {
         let range = self.check(&mut fold.range);
-        let range = self.unifier.substitute(&range, false);
+        let range = self.unifier.substitute(&range);
         let accumulator = self.check(&mut fold.init);
         let (first, second) = match &range {
             Type::List(item) if fold.second_var.is_some() => (Type::Int, (**item).clone()),
@@ -449,14 +449,14 @@ impl Checker<'_> {
         self.scope.truncate(depth + 1);
         let result = self.check(&mut fold.result);
         self.scope.truncate(depth);
-        self.unifier.substitute(&result, false)
+        self.unifier.substitute(&result)
     }
 
     fn expect_type(&mut self, expr: &Expr, found: &Type, expected: &Type) {
         if !self.unifier.try_assign(expected, found) {
             let (expected, found) = (
-                self.unifier.substitute(expected, true),
-                self.unifier.substitute(found, true),
+                self.unifier.substitute_or_dyn(expected),
+                self.unifier.substitute_or_dyn(found),
             );
             let message = format!("expected type '{expected}' but found '{found}'");
             self.errors.add(expr.position, message);

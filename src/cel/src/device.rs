@@ -68,7 +68,7 @@ static DEVICE_DECLARATION: LazyLock<Arc<Declaration>> = LazyLock::new(|| {
 /// Whether a string is a semantic version, as version attributes require
 /// (<https://semver.org/spec/v2.0.0.html>).
 pub fn is_semver(text: &str) -> bool {
-    semver::parse(text, false).is_ok()
+    semver::parse(text).is_ok()
 }
 
 /// A device, as the value of the `device` variable.

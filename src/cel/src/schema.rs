@@ -14,14 +14,27 @@ const DEPTH_MAX: usize = 64;
 
 impl Declaration {
     /// The declaration for a structural schema (`openAPIV3Schema` or a part of it); `None` if the
-    /// schema has no type that CEL can represent. `is_resource` marks the root of a resource, whose
-    /// `apiVersion`, `kind` and `metadata` are always declared.
-    pub fn from_schema(schema: &Value, is_resource: bool) -> Option<Declaration> {
-        declare(schema, is_resource, 0)
+    /// schema has no type that CEL can represent.
+    pub fn from_schema(schema: &Value) -> Option<Declaration> {
+        declare(schema, SchemaSubject::Field, 0)
+    }
+
+    /// Like [`Declaration::from_schema`], for the root of a resource, whose `apiVersion`, `kind` and
+    /// `metadata` are always declared.
+    pub fn from_resource_schema(schema: &Value) -> Option<Declaration> {
+        declare(schema, SchemaSubject::Resource, 0)
     }
 }
 
-fn declare(schema: &Value, is_resource: bool, depth: usize) -> Option<Declaration> {
+/// What a schema describes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SchemaSubject {
+    Resource,
+    Field,
+}
+
+fn declare(schema: &Value, subject: SchemaSubject, depth: usize) -> Option<Declaration> {
+    let is_resource = subject == SchemaSubject::Resource;
     let is_set = |key: &str| schema.get(key).and_then(Value::as_bool) == Some(true);
     if is_set("x-kubernetes-int-or-string") {
         let elements_max = string_bytes_max(schema).unwrap_or(REQUEST_BYTES_MAX - 2);
@@ -66,8 +79,12 @@ fn string_bytes_max(schema: &Value) -> Option<u64> {
 
 fn declare_child(schema: &Value, depth: usize) -> Option<Declaration> {
     let embedded = schema.get("x-kubernetes-embedded-resource");
-    let is_resource = embedded.and_then(Value::as_bool) == Some(true);
-    declare(schema, is_resource, depth + 1)
+    let subject = if embedded.and_then(Value::as_bool) == Some(true) {
+        SchemaSubject::Resource
+    } else {
+        SchemaSubject::Field
+    };
+    declare(schema, subject, depth + 1)
 }
 
 fn declare_list(schema: &Value, depth: usize) -> Option<Declaration> {

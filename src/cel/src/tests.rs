@@ -37,7 +37,7 @@ fn object() -> Json {
 }
 
 fn compile(source: &str) -> Result<Program, CompileError> {
-    let declaration = Declaration::from_schema(&schema(), false).expect("an object is declared");
+    let declaration = Declaration::from_schema(&schema()).expect("an object is declared");
     let environment = (Environment::new().with_variable("self", declaration))
         .with_variable("any", Declaration::dynamic())
         .with_variable("variables.v", Declaration::dynamic());
@@ -46,7 +46,7 @@ fn compile(source: &str) -> Result<Program, CompileError> {
 
 fn evaluate_with_cost_limit(source: &str, cost_max: u64) -> (Result<Json, EvaluationError>, u64) {
     let program = compile(source).unwrap_or_else(|e| panic!("{source}\n{e}"));
-    let declaration = Declaration::from_schema(&schema(), false).expect("an object is declared");
+    let declaration = Declaration::from_schema(&schema()).expect("an object is declared");
     let object = object();
     let resolve = |name: &str| match name {
         "self" => Some(Value::from_json(&object, &declaration)),

@@ -160,18 +160,25 @@ impl Unifier {
         }
     }
 
-    /// Replaces the variables in a type with their bindings. Unbound variables become dynamic with `free_is_dynamic`, and are kept
-    /// otherwise.
-    pub(crate) fn substitute(&self, kind: &Type, free_is_dynamic: bool) -> Type {
+    /// Replaces the variables in a type with their bindings. Unbound variables are kept.
+    pub(crate) fn substitute(&self, kind: &Type) -> Type {
+        self.substitute_with(kind, Type::clone)
+    }
+
+    /// Replaces the variables in a type with their bindings. Unbound variables become dynamic.
+    pub(crate) fn substitute_or_dyn(&self, kind: &Type) -> Type {
+        self.substitute_with(kind, |_| Type::Dyn)
+    }
+
+    fn substitute_with(&self, kind: &Type, replace_unbound: fn(&Type) -> Type) -> Type {
         if !self.count_step() {
             return Type::Error;
         }
-        let inner = |t: &Type| self.substitute(t, free_is_dynamic);
+        let inner = |t: &Type| self.substitute_with(t, replace_unbound);
         match kind {
             Type::Variable(v) => match self.binding(*v) {
                 Some(bound) => inner(&bound),
-                None if free_is_dynamic => Type::Dyn,
-                None => kind.clone(),
+                None => replace_unbound(kind),
             },
             Type::List(t) => Type::list(inner(t)),
             Type::Optional(t) => Type::optional(inner(t)),

@@ -481,7 +481,7 @@ fn from_text<'a>(text: &'a str, kind: &Type) -> EvaluationResult<'a> {
 /// `string` and `version`.
 fn device_attribute(json: &Json) -> EvaluationResult<'_> {
     if let Some(text) = json["version"].as_str() {
-        return semver::parse(text, false).map(|v| Value::opaque(Opaque::Semver(v)));
+        return semver::parse(text).map(|v| Value::opaque(Opaque::Semver(v)));
     }
     let value = ["bool", "int", "string"].iter().find_map(|m| json.get(m));
     let value = value.ok_or_else(|| EvaluationError::new("unsupported attribute value"))?;

@@ -126,7 +126,11 @@ impl Compiler {
             .and_then(Value::as_array);
         let rules = rules.map_or(&[][..], Vec::as_slice);
         let new_declaration = if context.declaration.is_none() && !rules.is_empty() {
-            Declaration::from_schema(schema, context.is_resource)
+            if context.is_resource {
+                Declaration::from_resource_schema(schema)
+            } else {
+                Declaration::from_schema(schema)
+            }
         } else {
             None
         };

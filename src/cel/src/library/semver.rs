@@ -2,7 +2,7 @@
 
 use crate::budget::Budget;
 use crate::opaque::Opaque;
-use crate::opaque::semver::{Version, parse};
+use crate::opaque::semver::{Version, normalize_and_parse, parse};
 use crate::value::{EvaluationResult, Value};
 
 pub(super) fn call<'a>(
@@ -11,8 +11,14 @@ pub(super) fn call<'a>(
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {
     let parsed = match args {
-        [Value::String(text)] => parse(text, false),
-        [Value::String(text), Value::Bool(normalize)] => parse(text, *normalize),
+        [Value::String(text)] => parse(text),
+        [Value::String(text), Value::Bool(normalize)] => {
+            if *normalize {
+                normalize_and_parse(text)
+            } else {
+                parse(text)
+            }
+        }
         [Value::Opaque(first), rest @ ..] => {
             let Opaque::Semver(version) = &**first else {
                 return None;

@@ -14,13 +14,12 @@ impl PartialEq for Version {
     }
 }
 
-pub(crate) fn parse(text: &str, normalize: bool) -> Result<Version, EvaluationError> {
-    let normalized;
-    let mut text = text;
-    if normalize {
-        normalized = normalized_version(text)?;
-        text = &normalized;
-    }
+/// Parses a version that may have a leading `v`, leading zeros, or fewer than three numbers.
+pub(crate) fn normalize_and_parse(text: &str) -> Result<Version, EvaluationError> {
+    parse(&normalized_version(text)?)
+}
+
+pub(crate) fn parse(text: &str) -> Result<Version, EvaluationError> {
     let parsed = semver::Version::parse(text);
     parsed
         .map(Version)

@@ -54,8 +54,7 @@ fn object_schema(properties: &Value) -> Value {
 }
 
 fn declaration_from_schema(schema: &Value) -> Declaration {
-    // `false`: the schema is not that of a whole resource, so no `apiVersion`, `kind` or `metadata` is added.
-    Declaration::from_schema(schema, false).expect("an object is declared")
+    Declaration::from_schema(schema).expect("an object is declared")
 }
 
 /// The values of the CEL variables for one request.

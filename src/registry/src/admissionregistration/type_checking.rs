@@ -146,8 +146,7 @@ fn object_declaration(
             to_structural_schema(version.schema.as_builtin_schema(), &mut Vec::new())
         }
     };
-    // `true`: the schema is that of a whole resource, with `apiVersion`, `kind` and `metadata`.
-    Declaration::from_schema(&schema, true)
+    Declaration::from_resource_schema(&schema)
 }
 
 /// Converts a schema to the structural schema that CEL types derive from. `enclosing` has the names of the enclosing definitions.

@@ -25,7 +25,7 @@ static USER: LazyLock<Declaration> = LazyLock::new(|| {
 });
 
 fn declare(schema: &Value) -> Declaration {
-    Declaration::from_schema(schema, false).expect("the schema has types")
+    Declaration::from_schema(schema).expect("the schema has types")
 }
 
 fn declaration(variable: &str) -> &'static Declaration {
