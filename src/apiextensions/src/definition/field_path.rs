@@ -15,11 +15,20 @@ pub(super) struct ResolvedField<'a> {
     pub(super) schema: SchemaNode<'a>,
 }
 
-/// Finds the field that `path` names in `schema`. `allows_brackets` allows the notation `['name']`.
+/// The notations that a path may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PathNotation {
+    /// Only `.name`.
+    Dots,
+    /// `.name` and `['name']`.
+    DotsAndBrackets,
+}
+
+/// Finds the field that `path` names in `schema`.
 pub(super) fn resolve<'a>(
     path: &str,
     schema: SchemaNode<'a>,
-    allows_brackets: bool,
+    notation: PathNotation,
 ) -> Result<ResolvedField<'a>, String> {
     let mut found = ResolvedField {
         names: Vec::new(),
@@ -30,7 +39,9 @@ pub(super) fn resolve<'a>(
         let name = match next_token(&mut rest) {
             "." if rest.is_empty() => return Err(UNEXPECTED_END.to_owned()),
             "." => next_token(&mut rest).to_owned(),
-            "[" if !allows_brackets => return Err("array notation is not allowed".to_owned()),
+            "[" if notation == PathNotation::Dots => {
+                return Err("array notation is not allowed".to_owned());
+            }
             "[" => parse_bracketed_name(&mut rest)?,
             other => return Err(format!("expected [ or . but got: {other}")),
         };
@@ -97,13 +108,19 @@ mod tests {
     fn paths_are_followed() {
         let schema = json!({"properties": {"spec": {"properties": {
             "a.b": {"type": "string"}, "m": {"additionalProperties": {"type": "integer"}}}}}});
-        let find = |path: &str, brackets| {
-            resolve(path, SchemaNode(&schema), brackets)
+        let find = |path: &str, notation| {
+            resolve(path, SchemaNode(&schema), notation)
                 .map(|f| (f.names.join("/"), f.schema.text("type").to_owned()))
         };
         let found = |names: &str, kind: &str| Ok((names.to_owned(), kind.to_owned()));
-        assert_eq!(find(".spec['a.b']", true), found("spec/a.b", "string"));
-        assert_eq!(find(".spec.m.x", true), found("spec/m/x", "integer"));
+        assert_eq!(
+            find(".spec['a.b']", PathNotation::DotsAndBrackets),
+            found("spec/a.b", "string")
+        );
+        assert_eq!(
+            find(".spec.m.x", PathNotation::DotsAndBrackets),
+            found("spec/m/x", "integer")
+        );
         for (path, why) in [
             ("spec", "expected [ or . but got: spec"),
             (".spec['a.b']", "array notation is not allowed"),
@@ -112,18 +129,22 @@ mod tests {
             (".spec.m.x.y", NO_FIELD),
             (".", UNEXPECTED_END),
         ] {
-            assert_eq!(find(path, false), Err(why.to_owned()), "{path}");
+            assert_eq!(
+                find(path, PathNotation::Dots),
+                Err(why.to_owned()),
+                "{path}"
+            );
         }
         assert_eq!(
-            find(".spec['x", true).unwrap_err(),
+            find(".spec['x", PathNotation::DotsAndBrackets).unwrap_err(),
             "expected single quoted string but got 'x"
         );
         assert_eq!(
-            find(".spec['é", true).unwrap_err(),
+            find(".spec['é", PathNotation::DotsAndBrackets).unwrap_err(),
             "expected single quoted string but got 'é"
         );
         assert_eq!(
-            find(".spec['", true).unwrap_err(),
+            find(".spec['", PathNotation::DotsAndBrackets).unwrap_err(),
             "expected single quoted string but got '"
         );
     }

@@ -2,7 +2,7 @@
 //! `ValidateCustomResourceDefinitionOpenAPISchema`). No I/O.
 
 use super::errors::{Errors, FieldPath};
-use super::field_path;
+use super::field_path::{self, PathNotation};
 use super::list_rules;
 use super::node::SchemaNode;
 
@@ -18,6 +18,8 @@ const REASONS: [&str; 4] = [
 /// The position of a schema in the definition.
 #[derive(Clone, Copy, Default)]
 struct SchemaPosition<'a> {
+    /// Whether the schema is a part of another one.
+    is_nested: bool,
     /// Whether the schema describes `apiVersion`, `kind` or `metadata` of an object, or a part of
     /// them.
     in_metadata: bool,
@@ -33,7 +35,7 @@ enum DefaultsForbiddenReason<'a> {
 
 /// Validates the root schema of a version.
 pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
-    validate_schema(errors, at, schema, SchemaPosition::default(), true);
+    validate_schema(errors, at, schema, SchemaPosition::default());
 }
 
 fn validate_schema(
@@ -41,9 +43,13 @@ fn validate_schema(
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
     position: SchemaPosition<'_>,
-    is_root: bool,
 ) {
     validate_fields(errors, at, schema, position);
+    let is_root = !position.is_nested;
+    let position = SchemaPosition {
+        is_nested: true,
+        ..position
+    };
     if schema.is_set("additionalProperties") {
         let at = at.child("additionalProperties");
         if schema.is_set("properties") && schema.get("additionalProperties") != Some(&true.into()) {
@@ -55,7 +61,7 @@ fn validate_schema(
             if position.in_metadata {
                 position.defaults_forbidden = Some(DefaultsForbiddenReason::MetadataMap);
             }
-            validate_schema(errors, &at, values, position, false);
+            validate_schema(errors, &at, values, position);
         }
     }
     let is_object = is_root || schema.is_true("x-kubernetes-embedded-resource");
@@ -68,19 +74,19 @@ fn validate_schema(
                 position.defaults_forbidden = Some(DefaultsForbiddenReason::TopLevel(name));
             }
         }
-        validate_schema(errors, &properties.key(name), property, position, false);
+        validate_schema(errors, &properties.key(name), property, position);
     }
     if let Some(not) = schema.schema("not") {
-        validate_schema(errors, &at.child("not"), not, position, false);
+        validate_schema(errors, &at.child("not"), not, position);
     }
     for key in ["allOf", "oneOf", "anyOf"] {
         let at = at.child(key);
         for (i, nested) in schema.schemas(key).enumerate() {
-            validate_schema(errors, &at.index(i), nested, position, false);
+            validate_schema(errors, &at.index(i), nested, position);
         }
     }
     if let Some(items) = schema.schema("items") {
-        validate_schema(errors, &at.child("items"), items, position, false);
+        validate_schema(errors, &at.child("items"), items, position);
     }
     if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&false.into()) {
         let at = at.child("x-kubernetes-preserve-unknown-fields");
@@ -186,7 +192,8 @@ fn validate_rule(
         errors.invalid(&at, path, ONE_LINE);
     }
     // `true`: the path may use the notation `['name']`.
-    if !path.is_empty() && field_path::resolve(path, schema, true).is_err() {
+    if !path.is_empty() && field_path::resolve(path, schema, PathNotation::DotsAndBrackets).is_err()
+    {
         errors.invalid(&at, path, "must be a valid path");
     }
 }

@@ -8,7 +8,7 @@ use kontiki_api::object::{get, text};
 use serde_json::Value;
 
 use super::errors::{Errors, FieldPath};
-use super::field_path;
+use super::field_path::{self, PathNotation};
 use super::node::SchemaNode;
 use super::validation::validate_schema;
 
@@ -164,8 +164,11 @@ pub(super) fn validate_version(
         .and_then(openapi_schema)
     {
         let at = at.child("schema");
-        let is_new = !versions.had_schema(version, schema);
-        validate_version_schema(errors, &at, schema, (has_status(version), is_new));
+        let usage = SchemaUsage {
+            has_status: has_status(version),
+            is_new: !versions.had_schema(version, schema),
+        };
+        validate_version_schema(errors, &at, schema, usage);
     }
     let own_part = |part| {
         versions
@@ -185,11 +188,22 @@ pub(super) fn validate_common(errors: &mut Errors, at: &FieldPath<'_>, versions:
         .and_then(openapi_schema)
     {
         let at = at.child("validation");
-        let has_status = versions.all.iter().any(has_status);
-        let is_new = !versions.all.iter().any(|v| versions.had_schema(v, schema));
-        validate_version_schema(errors, &at, schema, (has_status, is_new));
+        let usage = SchemaUsage {
+            has_status: versions.all.iter().any(has_status),
+            is_new: !versions.all.iter().any(|v| versions.had_schema(v, schema)),
+        };
+        validate_version_schema(errors, &at, schema, usage);
     }
     validate_parts(errors, at, |part| versions.common(part).map(|v| (v, first)));
+}
+
+/// How the versions use a schema, which decides the checks that it gets.
+#[derive(Clone, Copy)]
+struct SchemaUsage {
+    /// Whether a version with this schema has the status subresource.
+    has_status: bool,
+    /// Whether no version with this schema had it before the update.
+    is_new: bool,
 }
 
 /// Validates the schema of a version, or of all of them.
@@ -197,7 +211,7 @@ fn validate_version_schema(
     errors: &mut Errors,
     at: &FieldPath<'_>,
     schema: &Value,
-    (has_status, is_new): (bool, bool),
+    SchemaUsage { has_status, is_new }: SchemaUsage,
 ) {
     let (at, schema) = (at.child("openAPIV3Schema"), SchemaNode(schema));
     if has_status {
@@ -344,7 +358,7 @@ fn validate_selectable(
             continue;
         }
         // `false`: the notation `['name']` is not allowed here.
-        let found = match field_path::resolve(path, schema, false) {
+        let found = match field_path::resolve(path, schema, PathNotation::Dots) {
             Ok(found) => found,
             Err(why) => {
                 errors.invalid(&at, path, format!("is an invalid path: {why}"));

@@ -6,17 +6,16 @@ use serde_json::Value;
 use super::constraints::Constraints;
 use super::node::StructuralNode;
 use super::validate::validate;
-use super::validation_result::{ValidationResult, ValuePath};
+use super::validation_result::{ResultDetail, ValidationResult, ValuePath};
 
-/// Validates a value against one alternative. With `is_verdict_only`, only validity is determined and no errors are recorded. The old value
-/// is not passed, because upstream does not ratchet errors inside alternatives.
+/// Validates a value against one alternative. The old value is not passed, because upstream does not ratchet errors inside alternatives.
 fn try_alternative(
     node: &StructuralNode,
     value: &Value,
     value_path: &ValuePath<'_>,
-    is_verdict_only: bool,
+    detail: ResultDetail,
 ) -> ValidationResult {
-    let mut out = ValidationResult::new(is_verdict_only);
+    let mut out = ValidationResult::new(detail);
     validate(node, value, None, value_path, &mut out);
     out
 }
@@ -29,7 +28,7 @@ fn best_alternative(
 ) -> ValidationResult {
     let mut results = nodes
         .iter()
-        .map(|n| try_alternative(n, value, value_path, false));
+        .map(|n| try_alternative(n, value, value_path, ResultDetail::AllErrors));
     let first = results.next().unwrap_or_default();
     results.fold(first, |best, next| {
         if next.match_count > best.match_count {
@@ -51,14 +50,14 @@ pub(super) fn check(
         let mut results = constraints
             .any_of
             .iter()
-            .map(|n| try_alternative(n, value, value_path, true));
+            .map(|n| try_alternative(n, value, value_path, ResultDetail::VerdictOnly));
         match results.find(|f| !f.is_invalid) {
             Some(valid) => out.match_count += valid.match_count,
             None => {
                 out.add_root_error(value_path, |path| {
                     format!("{path:?} must validate at least one schema (anyOf)")
                 });
-                if !out.is_verdict_only {
+                if out.detail == ResultDetail::AllErrors {
                     out.merge(best_alternative(&constraints.any_of, value, value_path));
                 }
             }
@@ -68,7 +67,7 @@ pub(super) fn check(
         let results = constraints
             .one_of
             .iter()
-            .map(|n| try_alternative(n, value, value_path, true));
+            .map(|n| try_alternative(n, value, value_path, ResultDetail::VerdictOnly));
         let valid = results.filter(|f| !f.is_invalid).map(|f| f.match_count);
         let (count, matches) = valid.fold((0, 0), |(count, _), matches| (count + 1, matches));
         match count {
@@ -79,7 +78,7 @@ pub(super) fn check(
                         "{path:?} must validate one and only one schema (oneOf). Found none valid"
                     )
                 });
-                if !out.is_verdict_only {
+                if out.detail == ResultDetail::AllErrors {
                     out.merge(best_alternative(&constraints.one_of, value, value_path));
                 }
             }
@@ -93,7 +92,7 @@ pub(super) fn check(
     if !constraints.all_of.is_empty() {
         let mut count = 0;
         for node in &constraints.all_of {
-            let found = try_alternative(node, value, value_path, out.is_verdict_only);
+            let found = try_alternative(node, value, value_path, out.detail);
             count += usize::from(!found.is_invalid);
             out.merge(found);
         }
@@ -105,7 +104,7 @@ pub(super) fn check(
         }
     }
     if let Some(not) = &constraints.not
-        && !try_alternative(not, value, value_path, true).is_invalid
+        && !try_alternative(not, value, value_path, ResultDetail::VerdictOnly).is_invalid
     {
         out.add_root_error(value_path, |path| {
             format!("{path:?} must not validate the schema (not)")

@@ -70,6 +70,15 @@ pub(super) struct Checkpoint {
     bytes: usize,
 }
 
+/// How much a validation has to find out.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum ResultDetail {
+    #[default]
+    AllErrors,
+    /// Only validity matters. No errors are recorded, and validation can stop at the first failure.
+    VerdictOnly,
+}
+
 /// The errors of a value and of its nested values.
 #[derive(Default)]
 pub(super) struct ValidationResult {
@@ -79,27 +88,27 @@ pub(super) struct ValidationResult {
     pub(super) is_invalid: bool,
     /// The number of successful checks, which determines the alternative whose errors are shown.
     pub(super) match_count: usize,
-    /// Whether only validity matters. Then no errors are recorded, and validation can stop at the
-    /// first failure.
-    pub(super) is_verdict_only: bool,
+    pub(super) detail: ResultDetail,
 }
 
 impl ValidationResult {
-    pub(super) fn new(is_verdict_only: bool) -> ValidationResult {
+    pub(super) fn new(detail: ResultDetail) -> ValidationResult {
         ValidationResult {
-            is_verdict_only,
+            detail,
             ..ValidationResult::default()
         }
     }
 
     /// Whether validation can stop, because further checks cannot change the result.
     pub(super) fn can_stop_early(&self) -> bool {
-        self.is_verdict_only && self.is_invalid
+        self.detail == ResultDetail::VerdictOnly && self.is_invalid
     }
 
     fn add(&mut self, error: impl FnOnce() -> Error) {
         self.is_invalid = true;
-        if self.is_verdict_only || self.errors.len() >= ERRORS_MAX || self.bytes > ERRORS_BYTES_MAX
+        if self.detail == ResultDetail::VerdictOnly
+            || self.errors.len() >= ERRORS_MAX
+            || self.bytes > ERRORS_BYTES_MAX
         {
             return;
         }
