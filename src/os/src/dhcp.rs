@@ -223,7 +223,10 @@ impl DhcpClient {
 /// The type and the lease of a packet that responds to this request.
 fn parse_response(packet: &[u8], request: &Message) -> Option<(MessageType, Lease)> {
     let message = Message::decode(&mut Decoder::new(packet)).ok()?;
-    let matches_request = message.xid() == request.xid() && message.chaddr() == request.chaddr();
+    // `chaddr` panics if the packet claims an address longer than the field, so the lengths are compared first.
+    let matches_request = message.xid() == request.xid()
+        && message.hlen() == request.hlen()
+        && message.chaddr() == request.chaddr();
     let Some(DhcpOption::MessageType(kind)) = message.opts().get(OptionCode::MessageType) else {
         return None;
     };
@@ -277,6 +280,18 @@ mod tests {
         options.push(DhcpOption::ClasslessStaticRoute(vec![(net, router)]));
         let (_, lease) = respond(&request, options).expect("a response");
         assert_eq!(lease.routes, [(net, router)]);
+    }
+
+    #[test]
+    fn a_response_with_an_overlong_hardware_address_is_ignored() {
+        const HLEN_OFFSET: usize = 2;
+        let request = client().message(MessageType::Discover);
+        let mut bytes = Vec::new();
+        request
+            .encode(&mut Encoder::new(&mut bytes))
+            .expect("encoded");
+        bytes[HLEN_OFFSET] = 17;
+        assert!(parse_response(&bytes, &request).is_none());
     }
 
     #[test]
