@@ -129,7 +129,8 @@ impl Upstream {
                 UpstreamHealth::Down => {
                     failures += 1;
                     on_failure(upstream.address);
-                    if failures == FAILURES_MAX {
+                    // An answered query can have marked the resolver as up since the limit was reached.
+                    if failures >= FAILURES_MAX && upstream.health() != UpstreamHealth::Down {
                         *upstream.health.lock() = UpstreamHealth::Down;
                         tracing::warn!(upstream = %upstream.address, "the resolver does not answer; others are preferred");
                     }
@@ -270,5 +271,26 @@ fn check_response_code(message: Message) -> Result<Message, UpstreamError> {
     match message.metadata.response_code {
         ResponseCode::NoError | ResponseCode::NXDomain => Ok(message),
         code => Err(UpstreamError::Refused(code)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_resolver_that_answers_one_query_and_fails_again_is_down_again() {
+        let silent = UdpSocket::bind("127.0.0.1:0").await.expect("bound");
+        let upstream = Upstream::new(silent.local_addr().expect("an address"));
+        let mut checks = Box::pin(Upstream::check_until_healthy(
+            Arc::downgrade(&upstream),
+            |_| {},
+        ));
+        for outage in 1..=2 {
+            let ended = tokio::time::timeout(CHECK_INTERVAL_MAX * 3, &mut checks).await;
+            assert!(ended.is_err(), "the checks continue");
+            assert_eq!(upstream.health(), UpstreamHealth::Down, "outage {outage}");
+            upstream.mark_responsive();
+        }
     }
 }
