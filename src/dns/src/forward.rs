@@ -143,10 +143,14 @@ impl Forwarder {
         let outcome = outcome.map(|o| o.unwrap_or(Err(ForwardError::NoAnswer)));
         let running: InFlight = outcome.boxed().shared();
         in_flight.insert(question.clone(), running.clone());
-        let guard = InFlightGuard(self.clone(), question.clone());
+        let guard = InFlightQueryGuard {
+            forwarder: self.clone(),
+            question: question.clone(),
+            query: running.clone(),
+        };
         let token = self.tasks.token().clone();
         self.tasks.spawn_transient("dns-forward", async move {
-            let query = guard.0.run_query(&guard.1);
+            let query = guard.forwarder.run_query(&guard.question);
             let outcome = token.run_until_cancelled(query).await;
             drop(guard);
             // All requests may have stopped waiting.
@@ -183,10 +187,50 @@ impl Forwarder {
 }
 
 /// Removes a query from `in_flight` when dropped.
-struct InFlightGuard(Arc<Forwarder>, Question);
+struct InFlightQueryGuard {
+    forwarder: Arc<Forwarder>,
+    question: Question,
+    query: InFlight,
+}
 
-impl Drop for InFlightGuard {
+impl Drop for InFlightQueryGuard {
     fn drop(&mut self) {
-        self.0.in_flight.lock().remove(&self.1);
+        let mut in_flight = self.forwarder.in_flight.lock();
+        // After `set_routes`, the entry can belong to a newer query with the same question.
+        let entry = in_flight.get(&self.question);
+        if entry.is_some_and(|query| query.ptr_eq(&self.query)) {
+            in_flight.remove(&self.question);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::rr::{Name, RecordType};
+    use kontiki_base::Metrics;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_query_from_before_new_routes_leaves_the_entry_of_a_newer_query() {
+        let forwarder = Forwarder::new(DnsMetrics::new(&Metrics::default()), Tasks::default());
+        let question = Question {
+            name: Name::root(),
+            record_type: RecordType::A,
+            dnssec_ok: false,
+        };
+        // The test does not yield, so the queries end only when it drops their guards.
+        let start_query = || InFlightQueryGuard {
+            forwarder: forwarder.clone(),
+            question: question.clone(),
+            query: forwarder.start_or_join_query(&question).expect("started"),
+        };
+        let old = start_query();
+        forwarder.set_routes(ForwardRoutes::default());
+        let new = start_query();
+        drop(old);
+        assert!(forwarder.in_flight.lock().contains_key(&question));
+        drop(new);
+        assert!(forwarder.in_flight.lock().is_empty());
     }
 }
