@@ -221,6 +221,8 @@ pub enum PathRewrite {
     Prefix(String),
     /// A template with the groups (`$1`) of the route's regular expression.
     Template(String),
+    /// Puts this text before the whole path.
+    Prepend(String),
 }
 
 /// Changes of headers, in this order: set, add, remove.

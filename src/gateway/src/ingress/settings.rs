@@ -417,19 +417,28 @@ fn redirect(reader: &mut AnnotationReader<'_>) -> Option<Redirect> {
     redirects.next()
 }
 
-/// Parses a redirect URL. If it ends with `$request_uri`, the path of the request is kept.
+/// Parses a redirect URL. If it ends with `$request_uri`, the path and query of the request are appended to it.
 fn parse_redirect_url(text: &str) -> Option<Redirect> {
-    let keeps_path = text.ends_with("$request_uri");
-    let uri: http::Uri = text.trim_end_matches("$request_uri").parse().ok()?;
-    let path = uri.path_and_query().map_or("/", |p| p.as_str());
-    if text.contains('$') && !keeps_path {
+    let before_request_uri = text.strip_suffix("$request_uri");
+    let url = before_request_uri.unwrap_or(text);
+    // Other variables of nginx are not supported.
+    if url.contains('$') {
         return None;
     }
+    let uri: http::Uri = url.parse().ok()?;
+    let path = uri.path_and_query().map_or("/", |p| p.as_str());
+    let path = if before_request_uri.is_some() {
+        // The path of the request begins with a slash.
+        let start = path.trim_end_matches('/');
+        (!start.is_empty()).then(|| PathRewrite::Prepend(start.to_owned()))
+    } else {
+        Some(PathRewrite::Full(path.to_owned()))
+    };
     Some(Redirect {
         scheme: uri.scheme_str().map(Into::into),
         hostname: uri.host().map(Into::into),
         port: uri.port_u16(),
-        path: (!keeps_path).then(|| PathRewrite::Full(path.to_owned())),
+        path,
         status: 0,
     })
 }

@@ -272,6 +272,7 @@ fn describe(route: &HttpRoute, path: &str) -> String {
                 let target = |p: &Option<String>| p.clone().unwrap_or_else(|| "*".into());
                 let path = match &r.path {
                     Some(PathRewrite::Full(full)) => full.clone(),
+                    Some(PathRewrite::Prepend(start)) => format!("{start}{path}"),
                     _ => path.to_owned(),
                 };
                 return format!(

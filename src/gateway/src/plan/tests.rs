@@ -97,7 +97,7 @@ type AnnotationCase<'a> = (&'a [(&'a str, &'a str)], &'a str, &'a str, &'a str);
 fn annotations_of_ingress_nginx_have_their_effect() {
     let (_, users) = secret("users", &[("auth", "joe:$apr1$x\n# no user\n")]);
     let mut objects = FakeObjects::new([("Secret", users)]);
-    let cases: [AnnotationCase; 24] = [
+    let cases: [AnnotationCase; 27] = [
         (
             &[("rewrite-target", "/$2")],
             "/app(/|$)(.*)",
@@ -186,6 +186,24 @@ fn annotations_of_ingress_nginx_have_their_effect() {
             "/",
             "/x",
             "301 https://example.org/new",
+        ),
+        (
+            &[("permanent-redirect", "https://example.org/new$request_uri")],
+            "/",
+            "/x",
+            "301 https://example.org/new/x",
+        ),
+        (
+            &[("temporal-redirect", "https://example.org$request_uri")],
+            "/",
+            "/x",
+            "302 https://example.org/x",
+        ),
+        (
+            &[("permanent-redirect", "https://$host$request_uri")],
+            "/",
+            "/x",
+            "shop/s:80",
         ),
         (
             &[("affinity", "cookie"), ("session-cookie-name", "route")],

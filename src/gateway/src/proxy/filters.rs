@@ -259,13 +259,15 @@ fn location(redirect: &Redirect, request: &FilteredRequest<'_>, pattern: &PathPa
         .hostname
         .clone()
         .unwrap_or_else(|| hostname(request.host.to_str().unwrap_or_default()).into_owned());
+    let request_uri = request
+        .original_uri
+        .path_and_query()
+        .map_or("/", PathAndQuery::as_str);
     let path = match &redirect.path {
+        // Like `$request_uri` of nginx, the path and the query are not normalized.
+        Some(rewrite @ PathRewrite::Prepend(_)) => path::rewrite(rewrite, request_uri, None, None),
         Some(path) => rewritten_path(path, request, pattern),
-        None => request
-            .original_uri
-            .path_and_query()
-            .map_or("/", PathAndQuery::as_str)
-            .to_owned(),
+        None => request_uri.to_owned(),
     };
     if port == well_known {
         format!("{scheme}://{host}{path}")

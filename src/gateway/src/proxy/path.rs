@@ -113,6 +113,7 @@ pub(crate) fn rewrite(
             let rest = path.get(prefix.len()..).unwrap_or_default();
             with_leading_slash(format!("{}{rest}", replacement.trim_end_matches('/')))
         }
+        PathRewrite::Prepend(start) => with_leading_slash(format!("{start}{path}")),
         PathRewrite::Template(template) => {
             let mut text = String::with_capacity(template.len() + path.len());
             let mut parts = template.split('$');
