@@ -405,8 +405,8 @@ impl PlanUpdater {
                 .is_err()
             {
                 checked_at = tokio::time::Instant::now();
-                objects.secrets.poll_unwatched().await;
-                objects.config_maps.poll_unwatched().await;
+                pending.extend(objects.secrets.poll_unwatched().await);
+                pending.extend(objects.config_maps.poll_unwatched().await);
                 pending.insert(Change::TimeElapsed);
             }
         }

@@ -130,11 +130,53 @@ impl ReferencedObjects {
         self.read.entry(name.clone()).or_default();
     }
 
-    /// Reads the unwatched objects again.
-    pub(crate) async fn poll_unwatched(&mut self) {
+    /// Reads the unwatched objects again, and returns the changes of those that differ.
+    pub(crate) async fn poll_unwatched(&mut self) -> BTreeSet<Change> {
         let names: Vec<ObjectName> = self.read.keys().cloned().collect();
+        let mut changes = BTreeSet::new();
         for name in names {
+            let before = self.get(&name);
             self.read(&name).await;
+            if self.get(&name) != before {
+                changes.insert((self.to_change)(name));
+            }
         }
+        changes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_api::catalogue::known;
+    use kontiki_reconcile::fake::FakeApi;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn polling_reports_the_objects_that_have_changed() {
+        let (api, tasks) = (FakeApi::default(), Tasks::default());
+        let put_ca = |pem: &str| {
+            let metadata = json!({"name": "ca", "namespace": "shop"});
+            api.put(
+                known::configmaps(),
+                json!({"metadata": metadata, "data": {"ca.crt": pem}}),
+            );
+        };
+        let mut objects = ReferencedObjects::new(
+            (known::configmaps(), Change::ConfigMap),
+            &api.api(),
+            &tasks,
+            &Arc::default(),
+        );
+        let name = ObjectName::new("shop", "ca");
+        put_ca("old");
+        objects.read(&name).await;
+        assert!(objects.poll_unwatched().await.is_empty());
+        put_ca("new");
+        assert_eq!(
+            objects.poll_unwatched().await,
+            BTreeSet::from([Change::ConfigMap(name)])
+        );
     }
 }
