@@ -96,7 +96,7 @@ async fn measure() -> Result<(), Error> {
     ]);
     let options = GatewayProxyOptions {
         command: command.collect(),
-        ..GatewayProxyOptions::new(&dir, None, false)
+        ..GatewayProxyOptions::new(&dir)
     };
     let gateway = GatewayProxy::start(options, &tasks);
     let unbound_ports = gateway

@@ -50,6 +50,13 @@ pub(crate) struct NodeCondition {
     pub(crate) status: String,
 }
 
+/// An address of a node, with the ports that its gateway serves.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NodeGatewayAddress {
+    pub(crate) ip: IpAddr,
+    pub(crate) ports: Vec<u16>,
+}
+
 impl View for NodeView {
     fn metadata(&self) -> &ObjectMeta {
         &self.metadata
@@ -59,7 +66,7 @@ impl View for NodeView {
 impl NodeView {
     /// The node's address for clients in each address family, with the ports that its gateway serves. Empty if the node is not ready or
     /// serves no ports.
-    pub(crate) fn gateway_addresses(&self) -> Vec<(IpAddr, Vec<u16>)> {
+    pub(crate) fn gateway_addresses(&self) -> Vec<NodeGatewayAddress> {
         let mut conditions = self.status.conditions.iter();
         let is_ready = conditions.any(|c| c.type_ == "Ready" && c.status == "True");
         let is_excluded = self
@@ -79,6 +86,11 @@ impl NodeView {
             })
         };
         let addresses = IpFamily::ALL.into_iter().filter_map(address);
-        addresses.map(|ip| (ip, ports.clone())).collect()
+        addresses
+            .map(|ip| NodeGatewayAddress {
+                ip,
+                ports: ports.clone(),
+            })
+            .collect()
     }
 }

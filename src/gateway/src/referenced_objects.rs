@@ -28,7 +28,7 @@ pub(crate) struct ReferencedObjects {
     changes: Arc<ChangeTracker<Change>>,
     watched: BTreeMap<ObjectName, (Informer<SecretOrConfigMapView>, Tasks)>,
     /// The last state of the objects beyond `WATCHES_MAX`, which are polled instead of watched.
-    read: BTreeMap<ObjectName, ReferencedObjectState>,
+    polled: BTreeMap<ObjectName, ReferencedObjectState>,
 }
 
 impl ReferencedObjects {
@@ -45,13 +45,13 @@ impl ReferencedObjects {
             tasks: tasks.clone(),
             changes: changes.clone(),
             watched: BTreeMap::new(),
-            read: BTreeMap::new(),
+            polled: BTreeMap::new(),
         }
     }
 
     pub(crate) fn get(&self, name: &ObjectName) -> ReferencedObjectState {
         let Some((informer, _)) = self.watched.get(name) else {
-            return self.read.get(name).cloned().unwrap_or_default();
+            return self.polled.get(name).cloned().unwrap_or_default();
         };
         match informer.get(&name.namespace, &name.name) {
             Some(secret) => ReferencedObjectState::Found(secret),
@@ -70,9 +70,9 @@ impl ReferencedObjects {
                 tasks.token().cancel();
             }
         }
-        self.read.retain(|name, _| names.contains(name));
+        self.polled.retain(|name, _| names.contains(name));
         let is_new = |name: &&ObjectName| {
-            !self.watched.contains_key(*name) && !self.read.contains_key(*name)
+            !self.watched.contains_key(*name) && !self.polled.contains_key(*name)
         };
         let new: BTreeSet<ObjectName> = names.iter().filter(is_new).cloned().collect();
         for name in &new {
@@ -122,17 +122,17 @@ impl ReferencedObjects {
             Err(e) if e.is_not_found() => ReferencedObjectState::Missing,
             Err(e) => return self.record_read_error(name, &e),
         };
-        self.read.insert(name.clone(), state);
+        self.polled.insert(name.clone(), state);
     }
 
     fn record_read_error(&mut self, name: &ObjectName, error: &CallError) {
         tracing::warn!(resource = self.resource.plural, %name, error = error_chain(error), "an object that a route refers to cannot be read");
-        self.read.entry(name.clone()).or_default();
+        self.polled.entry(name.clone()).or_default();
     }
 
     /// Reads the unwatched objects again, and returns the changes of those that differ.
     pub(crate) async fn poll_unwatched(&mut self) -> BTreeSet<Change> {
-        let names: Vec<ObjectName> = self.read.keys().cloned().collect();
+        let names: Vec<ObjectName> = self.polled.keys().cloned().collect();
         let mut changes = BTreeSet::new();
         for name in names {
             let before = self.get(&name);

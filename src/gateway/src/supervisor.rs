@@ -50,23 +50,30 @@ pub struct GatewayProxyOptions {
 
 impl GatewayProxyOptions {
     /// Options that run the `gateway-proxy` subcommand of the current executable.
-    pub fn new(
-        run_dir: &Path,
-        metrics_address: Option<SocketAddr>,
-        access_log: bool,
-    ) -> GatewayProxyOptions {
+    pub fn new(run_dir: &Path) -> GatewayProxyOptions {
         let mut command = [THIS_PROGRAM, "gateway-proxy", "--root"]
             .map(OsString::from)
             .to_vec();
         command.push(GatewayProxyOptions::chroot_dir(run_dir).into());
-        if access_log {
-            command.push("--access-log".into());
-        }
         GatewayProxyOptions {
             command,
             run_dir: run_dir.to_owned(),
-            metrics_address,
+            metrics_address: None,
         }
+    }
+
+    /// Makes the process serve its metrics at this address.
+    #[must_use]
+    pub fn with_metrics_address(mut self, address: SocketAddr) -> GatewayProxyOptions {
+        self.metrics_address = Some(address);
+        self
+    }
+
+    /// Makes the process log each request.
+    #[must_use]
+    pub fn with_access_log(mut self) -> GatewayProxyOptions {
+        self.command.push("--access-log".into());
+        self
     }
 
     /// Adds the arguments for these load balancers to the command.
@@ -145,6 +152,13 @@ impl ConfigReceiver for GatewayProxy {
     }
 }
 
+/// Identifies a listener socket. A TCP and a UDP socket can have the same port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct ListenerSocketKey {
+    port: u16,
+    is_udp: bool,
+}
+
 /// Changes of listeners.
 #[derive(Default)]
 struct ListenerChanges {
@@ -161,8 +175,8 @@ struct Supervisor {
     process: Option<Process>,
     /// The proxy process that an earlier agent process has started. It serves until this supervisor's own process takes over.
     predecessor: Option<Predecessor>,
-    /// The predecessor's sockets, by port and whether they are UDP.
-    inherited_sockets: HashMap<(u16, bool), OwnedFd>,
+    /// The predecessor's listener sockets.
+    inherited_sockets: HashMap<ListenerSocketKey, OwnedFd>,
     started_at: Instant,
     backoff: Backoff,
     restart_at: Option<Instant>,
@@ -271,7 +285,11 @@ impl Supervisor {
                 .filter(|_| is_udp(old.get(port)) == is_udp(Some(protocol)))
                 .cloned();
             let inherited = &mut self.inherited_sockets;
-            let bind = || match inherited.remove(&(*port, is_udp(Some(protocol)))) {
+            let key = ListenerSocketKey {
+                port: *port,
+                is_udp: is_udp(Some(protocol)),
+            };
+            let bind = || match inherited.remove(&key) {
                 Some(socket) => Ok(Arc::new(socket)),
                 None => sockets::bind(*port, *protocol).map(Arc::new),
             };
@@ -350,7 +368,7 @@ mod tests {
     #[test]
     fn the_old_listener_closes_when_the_new_protocol_cannot_be_bound() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut supervisor = Supervisor::new(GatewayProxyOptions::new(dir.path(), None, false));
+        let mut supervisor = Supervisor::new(GatewayProxyOptions::new(dir.path()));
         let taken = UdpSocket::bind("0.0.0.0:0").expect("bound");
         let port = taken.local_addr().expect("an address").port();
         let old_socket = OwnedFd::from(TcpListener::bind("127.0.0.1:0").expect("bound"));

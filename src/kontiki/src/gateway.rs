@@ -21,12 +21,12 @@ pub(crate) fn start(config: &Config, api: &Arc<dyn Api>, tasks: &Tasks) -> Resul
         Gateway::remove_ports_annotation(&config.node_name, api, tasks);
         return Ok(());
     };
-    let options = GatewayProxyOptions::new(
-        &config.run_dir,
-        Some(METRICS_ADDRESS),
-        gateway.has_access_log,
-    )
-    .with_trusted_proxies(&config.trusted_proxies);
+    let mut options = GatewayProxyOptions::new(&config.run_dir)
+        .with_metrics_address(METRICS_ADDRESS)
+        .with_trusted_proxies(&config.trusted_proxies);
+    if gateway.has_access_log {
+        options = options.with_access_log();
+    }
     let proxy = GatewayProxy::start(options, tasks);
     let options = GatewayOptions {
         node_name: config.node_name.clone(),

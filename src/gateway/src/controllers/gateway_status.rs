@@ -16,7 +16,7 @@ use crate::gateway_api::condition::{Condition, conditions_to_json};
 use crate::gateway_api::listeners::Listener;
 use crate::gateway_api::routes::RoutePlan;
 use crate::gateway_api::{self, GROUP, backend_tls, backend_tls_policies, gateways};
-use crate::node::NodeView;
+use crate::node::{NodeGatewayAddress, NodeView};
 use crate::objects::Objects;
 use crate::plan::GatewayPlan;
 use crate::plan_updater::CachedObjects;
@@ -40,7 +40,7 @@ impl GatewayStatusWriter {
     pub(super) async fn write(&self, plan: &GatewayPlan, objects: &CachedObjects) {
         let now = self.clock.now();
         let nodes = self.nodes.list();
-        let nodes: Vec<(IpAddr, Vec<u16>)> =
+        let nodes: Vec<NodeGatewayAddress> =
             nodes.iter().flat_map(|n| n.gateway_addresses()).collect();
         for gateway in objects.gateways() {
             let name = ObjectName::of(&gateway.metadata);
@@ -160,8 +160,8 @@ fn policy_status(
 }
 
 /// The message that explains why no node serves all ports of a Gateway.
-fn unserved_ports_message(ports: &BTreeSet<u16>, nodes: &[(IpAddr, Vec<u16>)]) -> String {
-    let is_unserved = |port: &&u16| !nodes.iter().any(|node| node.1.contains(port));
+fn unserved_ports_message(ports: &BTreeSet<u16>, nodes: &[NodeGatewayAddress]) -> String {
+    let is_unserved = |port: &&u16| !nodes.iter().any(|node| node.ports.contains(port));
     let unserved = ports.iter().filter(is_unserved).map(u16::to_string);
     let unserved: Vec<String> = unserved.collect();
     if unserved.is_empty() {
@@ -176,7 +176,7 @@ fn unserved_ports_message(ports: &BTreeSet<u16>, nodes: &[(IpAddr, Vec<u16>)]) -
 fn gateway_status(
     gateway: &GatewayView,
     plan: &GatewayPlan,
-    nodes: &[(IpAddr, Vec<u16>)],
+    nodes: &[NodeGatewayAddress],
     now: Timestamp,
 ) -> Value {
     let name = ObjectName::of(&gateway.metadata);
@@ -189,10 +189,10 @@ fn gateway_status(
         .map(|l| l.port)
         .collect();
     // Without a valid listener there are no ports, and no addresses.
-    let serves = |node: &&(IpAddr, Vec<u16>)| {
-        !ports.is_empty() && ports.iter().all(|port| node.1.contains(port))
+    let serves = |node: &&NodeGatewayAddress| {
+        !ports.is_empty() && ports.iter().all(|port| node.ports.contains(port))
     };
-    let addresses: BTreeSet<IpAddr> = nodes.iter().filter(serves).map(|node| node.0).collect();
+    let addresses: BTreeSet<IpAddr> = nodes.iter().filter(serves).map(|node| node.ip).collect();
     let usable = listeners.iter().filter(|l| l.is_usable()).count();
     let accepted = match usable {
         0 => Condition::new_false("Accepted", "ListenersNotValid", "no listener is valid"),

@@ -1,7 +1,6 @@
 //! Writes `status.loadBalancer` of Ingresses: the addresses and ports of the nodes whose gateways serve them.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -14,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::COMPONENT;
 use crate::ingress::class::ServedClasses;
-use crate::node::NodeView;
+use crate::node::{NodeGatewayAddress, NodeView};
 use crate::plan_updater::{ingress_classes, ingresses};
 use crate::views::{IngressClassView, IngressView, ObjectName};
 
@@ -76,17 +75,17 @@ pub(super) fn start(
 /// The value of `status.loadBalancer`.
 fn load_balancer_status(nodes: &[Arc<NodeView>], ingress_ports: [u16; 2]) -> Value {
     let served = nodes.iter().flat_map(|n| n.gateway_addresses());
-    let served = served.filter_map(|(ip, mut ports)| {
-        ports.retain(|port| ingress_ports.contains(port));
-        (!ports.is_empty()).then_some((ip, ports))
+    let served = served.filter_map(|mut address| {
+        address.ports.retain(|port| ingress_ports.contains(port));
+        (!address.ports.is_empty()).then_some(address)
     });
-    let served: BTreeSet<(IpAddr, Vec<u16>)> = served.collect();
-    let addresses = served.into_iter().take(ADDRESSES_MAX).map(|(ip, ports)| {
-        let ports = ports.iter();
+    let served: BTreeSet<NodeGatewayAddress> = served.collect();
+    let addresses = served.into_iter().take(ADDRESSES_MAX).map(|address| {
+        let ports = address.ports.iter();
         let ports: Vec<Value> = ports
             .map(|port| json!({"port": port, "protocol": "TCP"}))
             .collect();
-        json!({"ip": ip.to_string(), "ports": ports})
+        json!({"ip": address.ip.to_string(), "ports": ports})
     });
     let addresses: Vec<Value> = addresses.collect();
     if addresses.is_empty() {

@@ -49,11 +49,13 @@ pub(crate) struct Endpoint {
 
 /// Counts a request or a stream as active at its endpoint.
 #[derive(Debug)]
-pub(crate) struct InFlightGuard(pub(crate) Arc<Endpoint>);
+pub(crate) struct InFlightGuard {
+    pub(crate) endpoint: Arc<Endpoint>,
+}
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.0.in_flight.fetch_sub(1, Ordering::Relaxed);
+        self.endpoint.in_flight.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -195,7 +197,9 @@ impl Endpoint {
 
     fn begin_request(self: &Arc<Endpoint>) -> InFlightGuard {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        InFlightGuard(self.clone())
+        InFlightGuard {
+            endpoint: self.clone(),
+        }
     }
 
     fn load(&self) -> (bool, usize) {
@@ -289,7 +293,10 @@ mod tests {
         backends.configure("web", Some(&backend(&[1, 2])));
         let set = backends.get_or_create("web").endpoints();
         let active: Vec<InFlightGuard> = (0..200).filter_map(|_| set.choose(&[])).collect();
-        let first = active.iter().filter(|a| a.0.address.port() == 1).count();
+        let first = active
+            .iter()
+            .filter(|a| a.endpoint.address.port() == 1)
+            .count();
         assert!((80..=120).contains(&first), "{first} of 200");
     }
 
@@ -301,13 +308,20 @@ mod tests {
         set.endpoints[0].record_reachability(false);
         let tried = [set.endpoints[1].address];
         for _ in 0..50 {
-            assert_eq!(set.choose(&tried).expect("one is left").0.address.port(), 3);
+            assert_eq!(
+                set.choose(&tried)
+                    .expect("one is left")
+                    .endpoint
+                    .address
+                    .port(),
+                3
+            );
         }
         let all: Vec<SocketAddr> = set.endpoints.iter().map(|e| e.address).collect();
         assert_eq!(
             set.choose(&all[1..])
                 .expect("a failed endpoint is the last resort")
-                .0
+                .endpoint
                 .address
                 .port(),
             1

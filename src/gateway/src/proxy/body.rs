@@ -238,7 +238,7 @@ impl ForwardedBody {
 
     fn release_connection(&mut self) {
         if let Some(connection) = self.connection.take() {
-            self.in_flight.0.pool.return_to_pool(connection);
+            self.in_flight.endpoint.pool.return_to_pool(connection);
         }
         self.http2_stream_guard = None;
     }

@@ -96,7 +96,7 @@ async fn open_session(
 ) -> Option<Session> {
     let backend = shared.stream_backends.read().get(&port)?.choose()?.clone();
     let in_flight = backend.endpoints().choose(&[])?;
-    let endpoint = in_flight.0.address;
+    let endpoint = in_flight.endpoint.address;
     let local_address: SocketAddr = if endpoint.is_ipv4() {
         ([0; 4], 0).into()
     } else {

@@ -252,7 +252,7 @@ impl RoutedRequest<'_> {
         };
         let endpoints = target.backend.endpoints();
         let received = send(&endpoints, head, body, host, policy, &self.shared.tasks).await?;
-        record.set_endpoint(received.in_flight.0.address);
+        record.set_endpoint(received.in_flight.endpoint.address);
         let mut response = self.respond(received)?;
         target.filters.apply_to_response(response.headers_mut());
         Ok(response)

@@ -299,10 +299,10 @@ async fn tunnel(mut client: TcpStream, read_ahead: Bytes, backend: &SharedBacken
         let Some(in_flight) = endpoints.choose(&tried) else {
             return;
         };
-        let address = in_flight.0.address;
+        let address = in_flight.endpoint.address;
         let connected = timeout(CONNECT_TIMEOUT, connect_tcp(address)).await;
         let is_connected = matches!(connected, Ok(Ok(_)));
-        in_flight.0.record_reachability(is_connected);
+        in_flight.endpoint.record_reachability(is_connected);
         let Ok(Ok(mut stream)) = connected else {
             tried.push(address);
             continue;

@@ -168,7 +168,7 @@ pub(crate) async fn send(
     let default_timeout = (!with_http2).then_some(RESPONSE_TIMEOUT);
     let timeout = policy.timeout.or(default_timeout);
     let mut next = endpoints.endpoint_for_cookie(&head.headers);
-    let cookie_endpoint = next.as_ref().map(|in_flight| in_flight.0.address);
+    let cookie_endpoint = next.as_ref().map(|in_flight| in_flight.endpoint.address);
     next = next.or_else(|| endpoints.choose(&[]));
     // An endpoint that does not respond may still have processed the request.
     let is_idempotent = head.method.is_idempotent();
@@ -181,7 +181,7 @@ pub(crate) async fn send(
         let Some(in_flight) = next.take() else {
             return Err(StatusCode::SERVICE_UNAVAILABLE);
         };
-        let address = in_flight.0.address;
+        let address = in_flight.endpoint.address;
         let failure = match send_once(
             endpoints,
             in_flight,
@@ -202,8 +202,9 @@ pub(crate) async fn send(
                         .cookie
                         .as_ref()
                         .filter(|_| cookie_endpoint != Some(address));
-                    received.cookie = cookie
-                        .and_then(|name| affinity_cookie(name, &received.in_flight.0.cookie_value));
+                    received.cookie = cookie.and_then(|name| {
+                        affinity_cookie(name, &received.in_flight.endpoint.cookie_value)
+                    });
                     return Ok(received);
                 }
                 retries_left -= 1;
@@ -273,7 +274,7 @@ async fn send_once(
     timeout: Option<Duration>,
     tasks: &Tasks,
 ) -> Result<BackendResponse, Failure> {
-    let (endpoint, connector) = (&in_flight.0, &endpoints.connector);
+    let (endpoint, connector) = (&in_flight.endpoint, &endpoints.connector);
     let last_chunk_ms = outgoing.last_chunk_ms.clone();
     let last_chunk_ms = last_chunk_ms.as_deref();
     if with_http2 {

@@ -20,7 +20,7 @@ use rustix::process::{
 use tokio::process::{Child, Command};
 
 use super::sockets::bind_metrics;
-use super::{GatewayProxyOptions, THIS_PROGRAM};
+use super::{GatewayProxyOptions, ListenerSocketKey, THIS_PROGRAM};
 use crate::proxy::changes::Change;
 use crate::proxy::control::{self, Message};
 
@@ -166,8 +166,8 @@ impl PidFile {
     }
 }
 
-/// Returns the port of a wildcard listener socket, and whether it is UDP; `None` for other sockets.
-fn served_port(socket: &OwnedFd) -> Option<(u16, bool)> {
+/// The key of a wildcard listener socket; `None` for other sockets.
+fn listener_key(socket: &OwnedFd) -> Option<ListenerSocketKey> {
     let address = SocketAddr::try_from(rustix::net::getsockname(socket).ok()?).ok()?;
     let is_udp = sockopt::socket_type(socket).ok()? == SocketType::DGRAM;
     let is_listener = if is_udp {
@@ -176,7 +176,10 @@ fn served_port(socket: &OwnedFd) -> Option<(u16, bool)> {
     } else {
         sockopt::socket_acceptconn(socket).ok()?
     };
-    (is_listener && address.ip().is_unspecified()).then_some((address.port(), is_udp))
+    (is_listener && address.ip().is_unspecified()).then_some(ListenerSocketKey {
+        port: address.port(),
+        is_udp,
+    })
 }
 
 /// The start time of a process, in clock ticks since boot.
@@ -188,9 +191,8 @@ fn start_time(pid: u32) -> Option<String> {
 }
 
 impl Predecessor {
-    /// Duplicates the listener sockets of the process, by port and whether they are UDP. Reusing them preserves the connections in their
-    /// accept queues.
-    pub(super) fn duplicate_listeners(&self) -> HashMap<(u16, bool), OwnedFd> {
+    /// Duplicates the listener sockets of the process. Reusing them preserves the connections in their accept queues.
+    pub(super) fn duplicate_listeners(&self) -> HashMap<ListenerSocketKey, OwnedFd> {
         let Ok(descriptors) = fs::read_dir(format!("/proc/{}/fd", self.pid)) else {
             return HashMap::new();
         };
@@ -198,7 +200,7 @@ impl Predecessor {
         let sockets = names.filter_map(|name| {
             let socket =
                 pidfd_getfd(&self.pidfd, name.parse().ok()?, PidfdGetfdFlags::empty()).ok()?;
-            Some((served_port(&socket)?, socket))
+            Some((listener_key(&socket)?, socket))
         });
         sockets.collect()
     }

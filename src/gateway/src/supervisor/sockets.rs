@@ -23,11 +23,15 @@ const USER_TIMEOUT_MS: u32 = 60_000;
 /// # Errors
 /// Another program uses the port.
 pub(super) fn bind(port: u16, protocol: ListenerProtocol) -> Result<OwnedFd> {
-    let is_udp = protocol == ListenerProtocol::Udp;
-    match bind_address((Ipv6Addr::UNSPECIFIED, port).into(), is_udp) {
+    let kind = if protocol == ListenerProtocol::Udp {
+        SocketType::DGRAM
+    } else {
+        SocketType::STREAM
+    };
+    match bind_address((Ipv6Addr::UNSPECIFIED, port).into(), kind) {
         // The machine has no IPv6.
         Err(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL) => {
-            Ok(bind_address((Ipv4Addr::UNSPECIFIED, port).into(), is_udp)?)
+            Ok(bind_address((Ipv4Addr::UNSPECIFIED, port).into(), kind)?)
         }
         bound => Ok(bound?),
     }
@@ -38,20 +42,14 @@ pub(super) fn bind(port: u16, protocol: ListenerProtocol) -> Result<OwnedFd> {
 /// # Errors
 /// The address is in use.
 pub(super) fn bind_metrics(address: SocketAddr) -> Result<OwnedFd> {
-    let is_udp = false;
-    Ok(bind_address(address, is_udp)?)
+    Ok(bind_address(address, SocketType::STREAM)?)
 }
 
-fn bind_address(address: SocketAddr, is_udp: bool) -> std::result::Result<OwnedFd, Errno> {
+fn bind_address(address: SocketAddr, kind: SocketType) -> std::result::Result<OwnedFd, Errno> {
     let family = if address.is_ipv6() {
         AddressFamily::INET6
     } else {
         AddressFamily::INET
-    };
-    let kind = if is_udp {
-        SocketType::DGRAM
-    } else {
-        SocketType::STREAM
     };
     let socket = rustix::net::socket_with(
         family,
@@ -65,7 +63,7 @@ fn bind_address(address: SocketAddr, is_udp: bool) -> std::result::Result<OwnedF
     // The proxy process of an earlier agent may still have the port bound until the new process takes over. Programs of other users cannot
     // share the port.
     sockopt::set_socket_reuseport(&socket, true)?;
-    if !is_udp {
+    if kind == SocketType::STREAM {
         sockopt::set_socket_reuseaddr(&socket, true)?;
         // Accepted connections inherit these options.
         sockopt::set_tcp_nodelay(&socket, true)?;
@@ -74,7 +72,7 @@ fn bind_address(address: SocketAddr, is_udp: bool) -> std::result::Result<OwnedF
         sockopt::set_tcp_user_timeout(&socket, USER_TIMEOUT_MS)?;
     }
     rustix::net::bind(&socket, &address)?;
-    if !is_udp {
+    if kind == SocketType::STREAM {
         rustix::net::listen(&socket, BACKLOG)?;
     }
     Ok(socket)
@@ -86,7 +84,8 @@ mod tests {
 
     #[tokio::test]
     async fn connections_inherit_the_timeout_for_slow_readers() {
-        let socket = bind_address((Ipv4Addr::LOCALHOST, 0).into(), false).expect("bound");
+        let socket =
+            bind_address((Ipv4Addr::LOCALHOST, 0).into(), SocketType::STREAM).expect("bound");
         let listener = tokio::net::TcpListener::from_std(socket.into()).expect("a listener");
         let address = listener.local_addr().expect("an address");
         let _client = tokio::net::TcpStream::connect(address)

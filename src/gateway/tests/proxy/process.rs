@@ -43,7 +43,7 @@ fn options(run_dir: &Path) -> GatewayProxyOptions {
             "--exact".into(),
             "process::proxy_process".into(),
         ],
-        ..GatewayProxyOptions::new(run_dir, None, false)
+        ..GatewayProxyOptions::new(run_dir)
     }
 }
 
