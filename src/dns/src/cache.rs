@@ -79,6 +79,13 @@ struct CacheState {
     serial: u64,
 }
 
+/// The number of cached answers, and how many of them are negative.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CachedAnswerCounts {
+    pub(crate) total: usize,
+    pub(crate) negative: usize,
+}
+
 /// A cache of answers.
 #[derive(Default)]
 pub(crate) struct AnswerCache(Mutex<CacheState>);
@@ -155,10 +162,13 @@ impl AnswerCache {
         *self.0.lock() = CacheState::default();
     }
 
-    /// The number of answers, and how many of them are negative.
-    pub(crate) fn counts(&self) -> (usize, usize) {
+    /// The number of cached answers.
+    pub(crate) fn counts(&self) -> CachedAnswerCounts {
         let state = self.0.lock();
-        (state.entries.len(), state.negative_answers)
+        CachedAnswerCounts {
+            total: state.entries.len(),
+            negative: state.negative_answers,
+        }
     }
 }
 
@@ -282,7 +292,10 @@ mod tests {
         put(&cache, "d.", 20);
         assert_eq!(
             cache.counts(),
-            (1, 0),
+            CachedAnswerCounts {
+                total: 1,
+                negative: 0
+            },
             "answers past the stale limit are evicted"
         );
     }

@@ -14,7 +14,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-use crate::cache::is_negative_answer;
+use crate::cache::{CachedAnswerCounts, is_negative_answer};
 
 /// The value of CoreDNS's label `server` in every cluster.
 const SERVER: &str = "dns://:53";
@@ -273,10 +273,11 @@ impl DnsMetrics {
     }
 
     /// Sets the total and the negative number of cached answers, and counts evictions.
-    pub(crate) fn record_cache_size(&self, (total, denials): (usize, usize), evicted: usize) {
+    pub(crate) fn record_cache_size(&self, counts: CachedAnswerCounts, evicted: usize) {
+        let CachedAnswerCounts { total, negative } = counts;
         let labels = CacheLabels { server: SERVER };
         let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
-        for (is_negative_answer, n) in [(false, total - denials), (true, denials)] {
+        for (is_negative_answer, n) in [(false, total - negative), (true, negative)] {
             let gauge = self
                 .cache_entries
                 .get_or_create(&cache_type(is_negative_answer));

@@ -33,14 +33,14 @@ fn name_strategy() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn parsing_arbitrary_bytes_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         if let ParsedPacket::ErrorResponse(m) = message::parse(&bytes) {
             prop_assert!(message::encode(&m, 512).is_ok());
         }
     }
 
     #[test]
-    fn no_broken_request_makes_it_panic(
+    fn answering_a_corrupted_request_does_not_panic(
         text in name_strategy(), at in 0usize..80, byte in any::<u8>(), kind in any::<u16>(), edns in any::<bool>(),
     ) {
         let Ok(name) = Name::from_ascii(&text) else { return Ok(()) };
