@@ -2,7 +2,7 @@
 
 use rustix::io::Errno;
 
-use crate::connection::RequestBatch;
+use crate::connection::{BatchPosition, RequestBatch};
 use crate::wire::ids::{command as ids, command_attr};
 use crate::wire::{Writer, destination, observed, service};
 use crate::{Command, Destination, Service, ServiceKey};
@@ -29,17 +29,21 @@ impl Batch {
         let messages = Vec::with_capacity(commands.len() * 2);
         let mut batch = Batch { requests, messages };
         for (i, command) in commands.iter().enumerate() {
-            let is_last = i + 1 == commands.len();
-            batch.push_command(offset + i, command, is_last);
+            let position = if i + 1 == commands.len() {
+                BatchPosition::Last
+            } else {
+                BatchPosition::NotLast
+            };
+            batch.push_command(offset + i, command, position);
         }
         batch
     }
 
-    /// Encodes one command. `is_last` marks the last message of the batch, the only one that asks for an acknowledgement.
-    fn push_command(&mut self, index: usize, command: &Command, is_last: bool) {
+    /// Encodes one command. Its last message gets `position`.
+    fn push_command(&mut self, index: usize, command: &Command, position: BatchPosition) {
         const NONE: &[Errno] = &[];
-        let mut push = |id, is_last, ignored_errors, body: &dyn Fn(&mut Writer)| {
-            self.requests.push(id, is_last, body);
+        let mut push = |id, position, ignored_errors, body: &dyn Fn(&mut Writer)| {
+            self.requests.push(id, position, body);
             let command = index;
             self.messages.push(MessageInfo {
                 command_index: command,
@@ -48,46 +52,56 @@ impl Batch {
         };
         match command {
             Command::CreateService(s) => {
-                push(ids::NEW_SERVICE, is_last, NONE, &|writer| {
+                push(ids::NEW_SERVICE, position, NONE, &|writer| {
                     write_service(writer, s);
                 });
             }
             Command::UpdateService(s) => {
-                push(ids::SET_SERVICE, is_last, NONE, &|writer| {
+                push(ids::SET_SERVICE, position, NONE, &|writer| {
                     write_service(writer, s);
                 });
             }
             Command::SetService(s) => {
-                push(ids::NEW_SERVICE, false, &[Errno::EXIST], &|writer| {
-                    write_service(writer, s);
-                });
-                push(ids::SET_SERVICE, is_last, NONE, &|writer| {
+                push(
+                    ids::NEW_SERVICE,
+                    BatchPosition::NotLast,
+                    &[Errno::EXIST],
+                    &|writer| {
+                        write_service(writer, s);
+                    },
+                );
+                push(ids::SET_SERVICE, position, NONE, &|writer| {
                     write_service(writer, s);
                 });
             }
-            Command::DeleteService(k) => push(ids::DEL_SERVICE, is_last, NONE, &|writer| {
+            Command::DeleteService(k) => push(ids::DEL_SERVICE, position, NONE, &|writer| {
                 write_service_key(writer, k);
             }),
             Command::RemoveService(k) => {
-                push(ids::DEL_SERVICE, is_last, &[Errno::SRCH], &|writer| {
+                push(ids::DEL_SERVICE, position, &[Errno::SRCH], &|writer| {
                     write_service_key(writer, k);
                 });
             }
             Command::CreateDestination(k, d) => {
-                push(ids::NEW_DEST, is_last, NONE, &|writer| {
+                push(ids::NEW_DEST, position, NONE, &|writer| {
                     write_destination(writer, k, d);
                 });
             }
             Command::UpdateDestination(k, d) => {
-                push(ids::SET_DEST, is_last, NONE, &|writer| {
+                push(ids::SET_DEST, position, NONE, &|writer| {
                     write_destination(writer, k, d);
                 });
             }
             Command::SetDestination(k, d) => {
-                push(ids::NEW_DEST, false, &[Errno::EXIST], &|writer| {
-                    write_destination(writer, k, d);
-                });
-                push(ids::SET_DEST, is_last, NONE, &|writer| {
+                push(
+                    ids::NEW_DEST,
+                    BatchPosition::NotLast,
+                    &[Errno::EXIST],
+                    &|writer| {
+                        write_destination(writer, k, d);
+                    },
+                );
+                push(ids::SET_DEST, position, NONE, &|writer| {
                     write_destination(writer, k, d);
                 });
             }
@@ -96,20 +110,20 @@ impl Batch {
                     Command::RemoveDestination(..) => &[Errno::SRCH, Errno::NOENT],
                     _ => NONE,
                 };
-                push(ids::DEL_DEST, is_last, ignored_errors, &|writer| {
+                push(ids::DEL_DEST, position, ignored_errors, &|writer| {
                     write_service_key(writer, k);
                     writer.nested(command_attr::DEST, |writer| {
                         destination::write_key(writer, d);
                     });
                 });
             }
-            Command::Zero(Some(k)) => push(ids::ZERO, is_last, NONE, &|writer| {
+            Command::Zero(Some(k)) => push(ids::ZERO, position, NONE, &|writer| {
                 write_service_key(writer, k);
             }),
-            Command::Zero(None) => push(ids::ZERO, is_last, NONE, &|_| {}),
-            Command::Flush => push(ids::FLUSH, is_last, NONE, &|_| {}),
+            Command::Zero(None) => push(ids::ZERO, position, NONE, &|_| {}),
+            Command::Flush => push(ids::FLUSH, position, NONE, &|_| {}),
             Command::SetTimeouts(t) => {
-                push(ids::SET_CONFIG, is_last, NONE, &|writer| {
+                push(ids::SET_CONFIG, position, NONE, &|writer| {
                     observed::write_timeouts(writer, t);
                 });
             }

@@ -53,6 +53,13 @@ pub(crate) struct DumpSummary {
     pub(crate) interrupted: bool,
 }
 
+/// Whether a message ends its [`RequestBatch`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BatchPosition {
+    NotLast,
+    Last,
+}
+
 /// Messages to a generic netlink family, sent in one datagram.
 #[derive(Debug)]
 pub(crate) struct RequestBatch {
@@ -66,8 +73,16 @@ pub(crate) struct RequestBatch {
 
 impl RequestBatch {
     /// Adds a message. The last one is acknowledged, which ends the exchange.
-    pub(crate) fn push(&mut self, command: u8, is_last: bool, body: impl FnOnce(&mut Writer)) {
-        let flags = NLM_F_REQUEST | if is_last { NLM_F_ACK } else { 0 };
+    pub(crate) fn push(
+        &mut self,
+        command: u8,
+        position: BatchPosition,
+        body: impl FnOnce(&mut Writer),
+    ) {
+        let flags = match position {
+            BatchPosition::NotLast => NLM_F_REQUEST,
+            BatchPosition::Last => NLM_F_REQUEST | NLM_F_ACK,
+        };
         self.push_with_flags(command, flags, body);
     }
 
@@ -160,7 +175,7 @@ impl Connection {
         mut read: impl FnMut(Value<'_>) -> Result<T, Malformed>,
     ) -> Result<T, ExchangeError> {
         let mut requests = self.new_batch(family, version);
-        requests.push(command, true, body);
+        requests.push(command, BatchPosition::Last, body);
         let (mut answer, mut refusal) = (None, None);
         self.transact(&requests, |_, _, body| {
             match body {

@@ -5,7 +5,7 @@ use std::io;
 use netlink_packet_core::NlaBuffer;
 use rustix::io::Errno;
 
-use crate::connection::{Connection, ExchangeError};
+use crate::connection::{BatchPosition, Connection, ExchangeError};
 use crate::socket::Socket;
 use crate::wire::{Value, Writer};
 
@@ -52,7 +52,9 @@ pub fn find(bytes: &[u8], kind: u16) -> Option<&[u8]> {
 pub async fn run(family: &str, command: u8, attributes: &[u8]) -> io::Result<()> {
     let (mut connection, id) = connect(family).await?;
     let mut requests = connection.new_batch(id, VERSION);
-    requests.push(command, true, |writer| writer.raw(attributes));
+    requests.push(command, BatchPosition::Last, |writer| {
+        writer.raw(attributes);
+    });
     let mut result = Ok(());
     let on_refusal = |_, errno| result = Err(io::Error::from_raw_os_error(errno));
     let exchanged = connection.exchange(requests, on_refusal).await;

@@ -237,7 +237,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_answer_is_no_panic(service in any_service(), cut in 0_usize..200, at in 0_usize..200, byte: u8) {
+    fn parsing_a_corrupted_reply_does_not_panic(service in any_service(), cut in 0_usize..200, at in 0_usize..200, byte: u8) {
         let mut bytes = encode(|w| w.frame(0x1c, 0, 1, |w| {
             w.command(command::NEW_SERVICE, 1);
             w.nested(command_attr::SERVICE, |w| service::write(w, &service));
