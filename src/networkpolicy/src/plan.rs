@@ -276,7 +276,7 @@ impl PolicyPlan {
             for direction in Direction::BOTH {
                 let map = rules::pods_map(direction).into();
                 let Some(namespace) = &namespace else {
-                    self.table.elements.put(&map, ElementKey::Address(ip), None);
+                    self.table.elements.remove(&map, ElementKey::Address(ip));
                     continue;
                 };
                 // Many pods have the same policies.
@@ -296,14 +296,16 @@ impl PolicyPlan {
                     None => rules::UNRESTRICTED_CHAIN.into(),
                 };
                 let element = ElementKey::Address(ip);
-                self.table.elements.put(&map, element, Some(Some(chain)));
+                self.table.elements.map_to_chain(&map, element, chain);
             }
             let is_restricted = !local_pod.chains.is_empty();
             let pair = ElementKey::Pair(ip);
             let pairs = rules::HAIRPIN_SET.into();
-            self.table
-                .elements
-                .put(&pairs, pair, is_restricted.then_some(None));
+            if is_restricted {
+                self.table.elements.add_to_set(&pairs, pair);
+            } else {
+                self.table.elements.remove(&pairs, pair);
+            }
             // The old chains are released after the new chains are acquired, so that shared chains and sets are kept.
             for spec in old.values() {
                 self.table.release_chain(spec);

@@ -45,8 +45,23 @@ pub(crate) struct ElementStore {
 }
 
 impl ElementStore {
-    /// Adds, replaces or (with `None`) removes an element. `Some(None)` is an element of a set, `Some(Some(chain))` one of a map.
-    pub(crate) fn put(&mut self, set: &Arc<str>, key: ElementKey, value: Option<GotoChain>) {
+    /// Adds an element to a set.
+    pub(crate) fn add_to_set(&mut self, set: &Arc<str>, key: ElementKey) {
+        self.put(set, key, Some(None));
+    }
+
+    /// Adds or replaces an element of a map.
+    pub(crate) fn map_to_chain(&mut self, map: &Arc<str>, key: ElementKey, chain: Arc<str>) {
+        self.put(map, key, Some(Some(chain)));
+    }
+
+    /// Removes an element from a set or a map.
+    pub(crate) fn remove(&mut self, set: &Arc<str>, key: ElementKey) {
+        self.put(set, key, None);
+    }
+
+    /// Stores the state of an element, `None` if it is absent, and records the change.
+    fn put(&mut self, set: &Arc<str>, key: ElementKey, value: Option<GotoChain>) {
         let elements = self.sets.entry(set.clone()).or_default();
         if elements.get(&key) == value.as_ref() {
             return;

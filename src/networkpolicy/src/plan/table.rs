@@ -168,8 +168,7 @@ impl PolicyTable {
         let name = self.new_name("pods");
         for (ip, pod) in &pods.by_address {
             if pods.is_peer(pod, peers) {
-                self.elements
-                    .put(&name, ElementKey::Address(*ip), Some(None));
+                self.elements.add_to_set(&name, ElementKey::Address(*ip));
             }
         }
         self.peer_sets.insert(
@@ -189,7 +188,7 @@ impl PolicyTable {
         let name = self.new_name("ports");
         for (ip, pod) in &pods.by_address {
             for key in ports_of(*ip, pod, port) {
-                self.elements.put(&name, key, Some(None));
+                self.elements.add_to_set(&name, key);
             }
         }
         self.port_sets.insert(
@@ -212,7 +211,11 @@ impl PolicyTable {
         for (peers, set) in &self.peer_sets {
             let is_peer = new.is_some_and(|pod| pods.is_peer(pod, peers));
             let key = ElementKey::Address(ip);
-            self.elements.put(&set.name, key, is_peer.then_some(None));
+            if is_peer {
+                self.elements.add_to_set(&set.name, key);
+            } else {
+                self.elements.remove(&set.name, key);
+            }
         }
         for (port, set) in &self.port_sets {
             let keys = |pod: Option<&PodView>| -> BTreeSet<ElementKey> {
@@ -220,10 +223,10 @@ impl PolicyTable {
             };
             let (old, new) = (keys(old), keys(new));
             for key in old.difference(&new) {
-                self.elements.put(&set.name, *key, None);
+                self.elements.remove(&set.name, *key);
             }
             for key in new {
-                self.elements.put(&set.name, key, Some(None));
+                self.elements.add_to_set(&set.name, key);
             }
         }
     }

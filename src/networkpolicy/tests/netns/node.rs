@@ -101,11 +101,14 @@ impl TestNode {
         self.api.put(policy_resource(), object);
     }
 
-    /// Waits until new connections get this result.
-    pub(crate) fn wait_for_reachability(&self, from: &NetworkNamespace, to: &str, connects: bool) {
-        eventually(&format!("{to}: {connects}"), || {
-            tcp_reaches(from, to) == connects
-        });
+    /// Waits until new connections succeed.
+    pub(crate) fn wait_until_reachable(&self, from: &NetworkNamespace, to: &str) {
+        eventually(&format!("{to} is reachable"), || tcp_reaches(from, to));
+    }
+
+    /// Waits until new connections fail.
+    pub(crate) fn wait_until_unreachable(&self, from: &NetworkNamespace, to: &str) {
+        eventually(&format!("{to} is unreachable"), || !tcp_reaches(from, to));
     }
 }
 

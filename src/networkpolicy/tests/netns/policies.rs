@@ -22,7 +22,7 @@ fn ingress_is_limited_to_peers_and_ports() {
     );
     let from_a = json!({"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": [{"port": "web"}, {"protocol": "UDP", "port": 79, "endPort": 80}]});
     test_node.put_policy("c", "c", &json!({"ingress": [from_a]}));
-    test_node.wait_for_reachability(b, "10.244.0.7:8080", false);
+    test_node.wait_until_unreachable(b, "10.244.0.7:8080");
     assert!(tcp_reaches(a, "10.244.0.7:8080"));
     assert!(!tcp_reaches(a, "10.244.0.7:80"));
     assert!(udp_reaches(a, "10.244.0.7:80") && !udp_reaches(a, "10.244.0.7:8080"));
@@ -41,7 +41,7 @@ fn ingress_is_limited_to_peers_and_ports() {
     );
 
     test_node.api.remove(policy_resource(), "ns", "c");
-    test_node.wait_for_reachability(b, "10.244.0.7:80", true);
+    test_node.wait_until_reachable(b, "10.244.0.7:80");
     eventually("the table is gone", || {
         !test_node.node.nft("list tables").contains("network-policy")
     });
@@ -56,7 +56,7 @@ fn egress_is_limited_to_ip_blocks() {
     let spec =
         json!({"policyTypes": ["Egress"], "egress": [{"to": [block], "ports": [{"port": 80}]}]});
     test_node.put_policy("a", "a", &spec);
-    test_node.wait_for_reachability(a, "10.244.0.6:80", false);
+    test_node.wait_until_unreachable(a, "10.244.0.6:80");
     assert!(tcp_reaches(a, "192.0.2.2:80") && !tcp_reaches(a, "192.0.2.2:8080"));
     assert!(
         tcp_reaches(&test_node.pods[1], "10.244.0.5:80"),
@@ -131,7 +131,7 @@ fn services_are_checked_by_their_endpoints() {
         "10.96.0.1:80",
         [&test_node.pods[0], &test_node.pods[1], &test_node.pods[2]],
     );
-    test_node.wait_for_reachability(b, service, false);
+    test_node.wait_until_unreachable(b, service);
     assert!(tcp_reaches(a, service));
     // A pod can always reach itself.
     assert!(tcp_reaches(c, service));
@@ -174,7 +174,7 @@ fn policies_apply_in_both_families_and_to_link_local_addresses() {
     let index = b.ip("-o link show eth0");
     let index = index.split(':').next().expect("a number");
     let link_local = format!("[fe80::c%{index}]:80");
-    test_node.wait_for_reachability(b, &link_local, true);
+    test_node.wait_until_reachable(b, &link_local);
 
     let _enforcement = Enforcement::start(&test_node);
     let block = json!({"ipBlock": {"cidr": "2001:db8::/64", "except": ["2001:db8::100/120"]}});
@@ -184,16 +184,16 @@ fn policies_apply_in_both_families_and_to_link_local_addresses() {
         "c",
         &json!({"ingress": [{"from": from, "ports": [{"port": "web"}]}]}),
     );
-    test_node.wait_for_reachability(b, "[fd00:10:244::7]:8080", false);
+    test_node.wait_until_unreachable(b, "[fd00:10:244::7]:8080");
     // Neighbour discovery passes, although no policy allows it.
-    test_node.wait_for_reachability(a, "[fd00:10:244::7]:8080", true);
-    test_node.wait_for_reachability(&test_node.external, "[fd00:10:244::7]:8080", true);
-    test_node.wait_for_reachability(&test_node.node, "[fd00:10:244::7]:80", true);
+    test_node.wait_until_reachable(a, "[fd00:10:244::7]:8080");
+    test_node.wait_until_reachable(&test_node.external, "[fd00:10:244::7]:8080");
+    test_node.wait_until_reachable(&test_node.node, "[fd00:10:244::7]:80");
     assert!(!tcp_reaches(a, "[fd00:10:244::7]:80") && !tcp_reaches(b, &link_local));
     assert!(
         tcp_reaches(a, "10.244.0.7:8080") && !tcp_reaches(&test_node.external, "10.244.0.7:8080")
     );
     // This change affects only set and map elements.
     test_node.put_pod(0, &[pod_ip(0)]);
-    test_node.wait_for_reachability(a, "[fd00:10:244::7]:8080", false);
+    test_node.wait_until_unreachable(a, "[fd00:10:244::7]:8080");
 }

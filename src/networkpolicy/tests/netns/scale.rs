@@ -54,7 +54,7 @@ fn changes_are_fast_and_disturb_no_connection() {
         "c",
         &json!({"ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "b"}}}]}]}),
     );
-    test_node.wait_for_reachability(a, "10.244.0.7:80", false);
+    test_node.wait_until_unreachable(a, "10.244.0.7:80");
 
     let (is_done, mut times) = (AtomicBool::new(false), Vec::new());
     std::thread::scope(|s| {
