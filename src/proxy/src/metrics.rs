@@ -11,6 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 use crate::plan::{RouteChanges, ServiceRoute, Target};
+use crate::proxy_health::ProxyHealthPath;
 
 /// The label of metrics that upstream has for each IP family.
 const IP_FAMILY: &str = "ip_family";
@@ -140,9 +141,13 @@ impl ProxyMetrics {
         self.last_synced.set(now.as_second());
     }
 
-    /// Counts a response of `/healthz`, or else of `/livez`.
-    pub(crate) fn count_health_response(&self, is_healthz: bool, status: u16) {
-        let family = &self.health_responses[usize::from(!is_healthz)];
+    /// Counts a response of `/healthz` or `/livez`.
+    pub(crate) fn count_health_response(&self, path: ProxyHealthPath, status: u16) {
+        let [healthz, livez] = &self.health_responses;
+        let family = match path {
+            ProxyHealthPath::Healthz => healthz,
+            ProxyHealthPath::Livez => livez,
+        };
         family.get_or_create(&[("code", status.to_string())]).inc();
     }
 

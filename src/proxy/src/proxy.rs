@@ -19,7 +19,7 @@ use crate::http::{self, HttpResponse, ListenError};
 use crate::metrics::ProxyMetrics;
 
 use crate::proxier::Proxier;
-use crate::proxy_health::ProxyHealth;
+use crate::proxy_health::{ProxyHealth, ProxyHealthPath};
 use crate::selected_backend::SelectedBackend;
 use crate::service_health::ServiceHealthServer;
 use crate::{bgp, ipvs, nftables, node_annotation, service_interface};
@@ -160,9 +160,9 @@ fn serve_health(
     let (health, metrics) = (health.clone(), metrics.clone());
     let name = "proxy-healthz".to_owned();
     http::serve(tasks, tasks.token().clone(), name, listener, move |path| {
-        let is_healthz = match path {
-            "/healthz" => true,
-            "/livez" => false,
+        let path = match path {
+            "/healthz" => ProxyHealthPath::Healthz,
+            "/livez" => ProxyHealthPath::Livez,
             _ => {
                 return HttpResponse::text(
                     StatusCode::NOT_FOUND,
@@ -170,9 +170,9 @@ fn serve_health(
                 );
             }
         };
-        let (is_healthy, body) = health.report(is_healthz);
-        let response = HttpResponse::json(is_healthy, &body);
-        metrics.count_health_response(is_healthz, response.status.as_u16());
+        let report = health.report(path);
+        let response = HttpResponse::json(report.is_ok, &report.body);
+        metrics.count_health_response(path, response.status.as_u16());
         response
     });
 }

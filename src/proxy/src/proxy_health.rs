@@ -22,6 +22,22 @@ struct HealthState {
     is_eligible: bool,
 }
 
+/// The path of a health request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProxyHealthPath {
+    /// `/healthz`, which also fails if load balancers should not use this node.
+    Healthz,
+    /// `/livez`.
+    Livez,
+}
+
+/// The result of a health request, and the body of its response.
+#[derive(Debug)]
+pub(crate) struct ProxyHealthReport {
+    pub(crate) is_ok: bool,
+    pub(crate) body: Value,
+}
+
 /// A shared handle to the health state.
 #[derive(Clone)]
 pub(crate) struct ProxyHealth {
@@ -70,8 +86,9 @@ impl ProxyHealth {
             .is_none_or(|since| age(since) < SYNC_TIMEOUT)
     }
 
-    /// Returns the result and response body of `/livez`, or of `/healthz` if `is_healthz` is set.
-    pub(crate) fn report(&self, is_healthz: bool) -> (bool, Value) {
+    /// Returns the result and response body of a health endpoint.
+    pub(crate) fn report(&self, path: ProxyHealthPath) -> ProxyHealthReport {
+        let is_healthz = path == ProxyHealthPath::Healthz;
         let is_healthy = self.is_healthy();
         let now = self.clock.now();
         let state = self.state.lock();
@@ -93,7 +110,7 @@ impl ProxyHealth {
         if is_healthz {
             body["nodeEligible"] = state.is_eligible.into();
         }
-        (is_ok, body)
+        ProxyHealthReport { is_ok, body }
     }
 }
 
@@ -117,7 +134,10 @@ mod tests {
         assert!(health.is_healthy());
         health.set_node_eligible(false);
         assert_eq!(
-            (health.report(true).0, health.report(false).0),
+            (
+                health.report(ProxyHealthPath::Healthz).is_ok,
+                health.report(ProxyHealthPath::Livez).is_ok
+            ),
             (false, true)
         );
     }

@@ -32,6 +32,15 @@ struct TopologyHints {
     names_this_zone: bool,
 }
 
+/// The internal or external traffic policy of a Service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TrafficPolicy {
+    /// Endpoints on all nodes.
+    Cluster,
+    /// Only endpoints on this node.
+    Local,
+}
+
 /// The endpoints of a Service port for each traffic policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CategorizedEndpoints {
@@ -57,9 +66,12 @@ impl CategorizedEndpoints {
         }
     }
 
-    /// The target for a traffic policy: with `Local` only endpoints on this node, else all.
-    pub(super) fn target(&self, is_local: bool) -> Target {
-        let selected = if is_local { &self.local } else { &self.cluster };
+    /// The target for a traffic policy.
+    pub(super) fn target(&self, policy: TrafficPolicy) -> Target {
+        let selected = match policy {
+            TrafficPolicy::Cluster => &self.cluster,
+            TrafficPolicy::Local => &self.local,
+        };
         match (selected, &self.cluster) {
             (Some(endpoints), _) => Target::Endpoints(endpoints.clone()),
             (None, Some(_)) => Target::Drop,

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use kontiki_api::well_known::{ANNOUNCED_BY, LOAD_BALANCER_CLASS};
 use kontiki_base::{HasIpFamily, IpFamily};
 
-use super::endpoints::CategorizedEndpoints;
+use super::endpoints::{CategorizedEndpoints, TrafficPolicy};
 use super::{
     Frontend, Masquerade, Protocol, SCHEDULER_ANNOTATION, Scheduler, ServiceName, ServiceRoute,
     Target,
@@ -157,10 +157,13 @@ impl PortRoutes<'_> {
         is_in_range: bool,
         out: &mut Vec<(Frontend, Arc<ServiceRoute>)>,
     ) {
-        let is_local = self.service.spec.internal_traffic_policy.as_deref() == Some("Local");
+        let policy = match self.service.spec.internal_traffic_policy.as_deref() {
+            Some("Local") => TrafficPolicy::Local,
+            _ => TrafficPolicy::Cluster,
+        };
         let route = Arc::new(ServiceRoute {
             is_cluster_ip_in_range: is_in_range,
-            ..self.route(is_local, Masquerade::NonPodClients)
+            ..self.route(policy, Masquerade::NonPodClients)
         });
         let frontends = ips
             .iter()
@@ -176,11 +179,11 @@ impl PortRoutes<'_> {
     ) {
         let spec = &self.service.spec;
         let mut route = if spec.external_traffic_policy == "Local" {
-            let mut route = self.route(false, Masquerade::NonPodClients);
-            route.external_target = Some(self.endpoints.target(true));
+            let mut route = self.route(TrafficPolicy::Cluster, Masquerade::NonPodClients);
+            route.external_target = Some(self.endpoints.target(TrafficPolicy::Local));
             route
         } else {
-            let mut route = self.route(false, Masquerade::All);
+            let mut route = self.route(TrafficPolicy::Cluster, Masquerade::All);
             let has_scheduler =
                 route.scheduler != Scheduler::Default && route.target != Target::Reject;
             let first = cluster_ips.first().filter(|_| has_scheduler);
@@ -209,8 +212,8 @@ impl PortRoutes<'_> {
         }
     }
 
-    /// A route to all endpoints, or with `is_local` only to those on this node.
-    fn route(&self, is_local: bool, masquerade: Masquerade) -> ServiceRoute {
+    /// A route to the endpoints that the policy selects.
+    fn route(&self, policy: TrafficPolicy, masquerade: Masquerade) -> ServiceRoute {
         let spec = &self.service.spec;
         let affinity = || {
             let config = spec.session_affinity_config.as_ref();
@@ -225,7 +228,7 @@ impl PortRoutes<'_> {
         ServiceRoute {
             service: self.name.clone(),
             is_cluster_ip_in_range: false,
-            target: self.endpoints.target(is_local),
+            target: self.endpoints.target(policy),
             masquerade,
             external_target: None,
             source_ranges: Vec::new(),
