@@ -225,18 +225,15 @@ impl<'a> RuleTranslator<'a> {
         None
     }
 
+    /// Translates conditions on headers or query parameters. `normalize_name` returns the form in which names are compared.
     fn value_matches(
         &mut self,
         views: &[ValueView],
-        is_header: bool,
+        normalize_name: fn(&str) -> String,
     ) -> Option<Vec<(String, ValueMatch)>> {
         let mut out: Vec<(String, ValueMatch)> = Vec::new();
         for view in views {
-            let name = if is_header {
-                view.name.to_lowercase()
-            } else {
-                view.name.clone()
-            };
+            let name = normalize_name(&view.name);
             let value = self.value_match(view)?;
             // If several conditions have the same name, only the first applies.
             if !out.iter().any(|(known, _)| *known == name) {
@@ -264,9 +261,9 @@ impl<'a> RuleTranslator<'a> {
         Some(RequestMatch {
             path,
             method,
-            // `true`: these are headers, whose names are case-insensitive.
-            headers: self.value_matches(&view.headers, true)?,
-            query: self.value_matches(&view.query_params, false)?,
+            // The names of headers are case-insensitive.
+            headers: self.value_matches(&view.headers, str::to_lowercase)?,
+            query: self.value_matches(&view.query_params, str::to_owned)?,
         })
     }
 
