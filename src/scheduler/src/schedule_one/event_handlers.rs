@@ -112,6 +112,14 @@ impl SchedulingLoop {
     }
 
     fn on_pod_event(&self, event: &Event<Pod>) {
+        if let Event::Updated { old, new } = event
+            && old.metadata.uid != new.metadata.uid
+        {
+            // The watch has skipped a deletion: this is another pod with the same name.
+            self.on_pod_event(&Event::Deleted(old.clone()));
+            self.on_pod_event(&Event::Added(new.clone()));
+            return;
+        }
         let (pod, now) = (event.object(), Instant::now());
         let uid = &pod.metadata.uid;
         let mut guard = self.state.lock();
@@ -120,11 +128,6 @@ impl SchedulingLoop {
             Event::Updated { old, .. } => Some(old),
             _ => None,
         };
-        if let Some(old) = old.filter(|o| o.metadata.uid != *uid) {
-            // The watch has skipped a deletion: this is another pod with the same name.
-            state.queue.remove(&old.metadata.uid);
-            state.cache.remove_pod(&old.metadata.uid);
-        }
         if matches!(event, Event::Deleted(_)) || pod.is_terminated {
             self.storage_changed.send_replace(());
             state.queue.remove(uid);

@@ -58,6 +58,64 @@ async fn the_deletion_of_a_nominated_pod_frees_its_node() {
 }
 
 #[tokio::test]
+async fn a_pod_that_is_replaced_under_its_name_frees_its_node() {
+    let fake = FakeApi::default();
+    fake.put(known::nodes(), node("a", "1"));
+    let mut old = pod("replaced", "1");
+    old["spec"]["nodeName"] = "a".into();
+    fake.put(known::pods(), old);
+    fake.put(known::pods(), pod("waiting", "1"));
+    let tasks = start_scheduler(&fake);
+    fake.wait_for(known::pods(), "be unschedulable", |p| {
+        is_unschedulable(&p[1])
+    })
+    .await;
+    let mut new = pod("replaced", "1");
+    new["metadata"]["uid"] = "another".into();
+    new["spec"]["schedulerName"] = "another".into();
+    fake.put(known::pods(), new);
+    fake.wait_for(known::pods(), "bind the waiting pod", |p| {
+        p[1]["spec"]["nodeName"] == "a"
+    })
+    .await;
+    tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_pod_that_replaces_another_under_its_name_satisfies_affinity() {
+    let fake = FakeApi::default();
+    let mut in_zone = node("a", "2");
+    in_zone["metadata"]["labels"] = json!({"zone": "z"});
+    fake.put(known::nodes(), in_zone);
+    fake.put(known::nodes(), node("b", "2"));
+    let database = |uid: &str, node_name: &str| {
+        let mut database = pod("database", "1");
+        database["metadata"]["uid"] = uid.into();
+        database["metadata"]["labels"] = json!({"app": "database"});
+        database["spec"]["nodeName"] = node_name.into();
+        database
+    };
+    fake.put(known::pods(), database("old", "b"));
+    let term =
+        json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "database"}}});
+    let mut waiting = pod("waiting", "1");
+    waiting["spec"]["affinity"] =
+        json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+    fake.put(known::pods(), waiting);
+    let tasks = start_scheduler(&fake);
+    fake.wait_for(known::pods(), "be unschedulable", |p| {
+        is_unschedulable(&p[1])
+    })
+    .await;
+    fake.put(known::pods(), database("new", "a"));
+    fake.wait_for(known::pods(), "bind the waiting pod", |p| {
+        p[1]["spec"]["nodeName"] == "a"
+    })
+    .await;
+    tasks.stop().await;
+}
+
+#[tokio::test]
 async fn a_pod_follows_a_volume_that_was_provisioned_on_another_node() {
     let fake = FakeApi::default();
     let claims = known::persistentvolumeclaims();
