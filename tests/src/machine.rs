@@ -13,6 +13,8 @@ use crate::{process, wait};
 
 /// Deadline for a command that has to be refused.
 const REFUSAL_DEADLINE: Duration = Duration::from_secs(60);
+/// Deadline for the exit of a process.
+const EXIT_DEADLINE: Duration = Duration::from_secs(20);
 
 /// The name, address and disk of a process.
 #[derive(Debug)]
@@ -205,16 +207,10 @@ impl TestMachine {
     /// # Errors
     /// The process does not exit.
     pub fn stop(&mut self) -> Result<()> {
-        let Some(mut child) = self.child.take() else {
-            return Ok(());
-        };
-        process::signal(child.id(), rustix::process::Signal::TERM)?;
-        wait::until("the end of the process", Duration::from_secs(20), || {
-            child
-                .try_wait()?
-                .context("the process did not exit")
-                .map(drop)
-        })
+        if let Some(child) = &self.child {
+            process::signal(child.id(), rustix::process::Signal::TERM)?;
+        }
+        self.wait_for_exit()
     }
 
     /// Waits until the process exits by itself.
@@ -222,15 +218,18 @@ impl TestMachine {
     /// # Errors
     /// The deadline passes.
     pub fn wait_for_exit(&mut self) -> Result<()> {
-        let Some(mut child) = self.child.take() else {
-            return Ok(());
-        };
-        wait::until("the end of the process", Duration::from_secs(20), || {
-            child
-                .try_wait()?
-                .context("the process did not exit")
-                .map(drop)
-        })
+        self.wait_for_exit_within(EXIT_DEADLINE)
+    }
+
+    /// A process that outlives the deadline stays in `child`, so that dropping the machine kills it.
+    fn wait_for_exit_within(&mut self, deadline: Duration) -> Result<()> {
+        if let Some(child) = &mut self.child {
+            wait::until("the end of the process", deadline, || {
+                child.try_wait()?.context("the process did not exit")
+            })?;
+        }
+        self.child = None;
+        Ok(())
     }
 
     /// The files that remain in the machine's directories.
@@ -289,4 +288,26 @@ impl Drop for TestMachine {
 #[allow(clippy::print_stderr, reason = "a failing test shows the logs")]
 fn report(name: &str, text: &str) {
     eprintln!("--- {name} ---\n{text}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_does_not_exit_is_killed_with_its_machine() {
+        let mut machine = TestMachine {
+            program: "sleep".into(),
+            name: "m".to_owned(),
+            address: Ipv4Addr::LOCALHOST,
+            options: Vec::new(),
+            dir: tempfile::tempdir().expect("a directory"),
+            child: None,
+        };
+        machine.spawn(&["60"]).expect("started");
+        let proc_dir = PathBuf::from(format!("/proc/{}", machine.pid().expect("it runs")));
+        assert!(machine.wait_for_exit_within(Duration::ZERO).is_err());
+        drop(machine);
+        assert!(!proc_dir.exists());
+    }
 }
