@@ -242,20 +242,22 @@ fn parse_profile(
         return Err(invalid(path, "not in valid range [0-100]"));
     }
     let plugins = raw.plugins;
-    for (point, set, is_filter, is_score) in [
-        ("multiPoint", &plugins.multi_point, true, true),
-        ("filter", &plugins.filter, true, false),
-        ("score", &plugins.score, false, true),
-        ("postFilter", &plugins.post_filter, false, false),
+    for (name, point, set) in [
+        (
+            "multiPoint",
+            ExtensionPoint::MultiPoint,
+            &plugins.multi_point,
+        ),
+        ("filter", ExtensionPoint::Filter, &plugins.filter),
+        ("score", ExtensionPoint::Score, &plugins.score),
+        (
+            "postFilter",
+            ExtensionPoint::PostFilter,
+            &plugins.post_filter,
+        ),
     ] {
-        let path = format!("profiles[{profile_index}].plugins.{point}");
-        let changes_preemption = point == "multiPoint" || point == "postFilter";
-        change_plugins(
-            &mut out,
-            &path,
-            set,
-            (is_filter, is_score, changes_preemption),
-        )?;
+        let path = format!("profiles[{profile_index}].plugins.{name}");
+        change_plugins(&mut out, &path, set, point)?;
     }
     for config in raw.plugin_config {
         apply_plugin_args(&mut out, profile_index, &config.name, config.args)?;
@@ -263,13 +265,32 @@ fn parse_profile(
     Ok(out)
 }
 
+/// An extension point whose plugins a profile can change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ExtensionPoint {
+    MultiPoint,
+    Filter,
+    Score,
+    PostFilter,
+}
+
+impl ExtensionPoint {
+    /// Whether the plugins that are configured at this point apply to `other`.
+    fn covers(self, other: ExtensionPoint) -> bool {
+        self == ExtensionPoint::MultiPoint || self == other
+    }
+}
+
 /// Disables and enables filter plugins, score plugins and the preemption plugin.
 fn change_plugins(
     profile: &mut Profile,
     path: &str,
     set: &RawPluginSet,
-    (is_filter, is_score, changes_preemption): (bool, bool, bool),
+    point: ExtensionPoint,
 ) -> Result<(), ConfigurationError> {
+    let is_filter = point.covers(ExtensionPoint::Filter);
+    let is_score = point.covers(ExtensionPoint::Score);
+    let changes_preemption = point.covers(ExtensionPoint::PostFilter);
     for plugin in &set.disabled {
         let (is_wildcard, name) = (plugin.name == "*", plugin.name.as_str());
         if !is_wildcard && name != DEFAULT_PREEMPTION && find_plugin(name).is_none() {

@@ -15,6 +15,7 @@ use kontiki_cel::DeviceSelector;
 use kontiki_reconcile::devices::{AllocationResult, DeviceClass, ResourceClaim, ResourceSlice};
 use parking_lot::Mutex;
 
+use crate::cache::CacheUpdate;
 use extended::ExtendedClaim;
 use pool::{Pool, PoolId};
 use usage::DeviceUsage;
@@ -63,9 +64,9 @@ impl DeviceObjects {
     }
 
     /// Stores or removes a claim. Returns whether devices have become free.
-    pub fn set_claim(&mut self, claim: &Arc<ResourceClaim>, is_deleted: bool) -> bool {
+    pub fn set_claim(&mut self, claim: &Arc<ResourceClaim>, update: CacheUpdate) -> bool {
         let metadata = &claim.metadata;
-        let old = if is_deleted {
+        let old = if update == CacheUpdate::Remove {
             self.claims.remove(&metadata.key())
         } else {
             self.usage.add(claim.allocated_devices());
@@ -73,7 +74,7 @@ impl DeviceObjects {
         };
         let Some(old) = old else { return false };
         self.usage.remove(old.allocated_devices());
-        let is_gone = is_deleted || old.metadata.uid != metadata.uid;
+        let is_gone = update == CacheUpdate::Remove || old.metadata.uid != metadata.uid;
         let mut is_freed = !old.allocated_devices().is_empty()
             && (is_gone || old.allocated_devices() != claim.allocated_devices());
         let is_changed = old.metadata.resource_version != metadata.resource_version;
@@ -91,9 +92,9 @@ impl DeviceObjects {
     }
 
     /// Stores or removes a class.
-    pub fn set_class(&mut self, class: &Arc<DeviceClass>, is_deleted: bool) {
+    pub fn set_class(&mut self, class: &Arc<DeviceClass>, update: CacheUpdate) {
         let name = &class.metadata.name;
-        if is_deleted {
+        if update == CacheUpdate::Remove {
             self.classes.remove(name);
         } else {
             self.classes.insert(name.clone(), class.clone());
@@ -101,7 +102,7 @@ impl DeviceObjects {
     }
 
     /// Stores or removes a slice.
-    pub fn set_slice(&mut self, slice: &Arc<ResourceSlice>, is_deleted: bool) {
+    pub fn set_slice(&mut self, slice: &Arc<ResourceSlice>, update: CacheUpdate) {
         let node_and_pool = |s: &ResourceSlice| {
             let node = s.spec.nodes.node_name.clone().unwrap_or_default();
             (node, PoolId::new(&s.spec.driver, &s.spec.pool.name))
@@ -120,7 +121,7 @@ impl DeviceObjects {
                 self.pools_by_node.remove(&node);
             }
         }
-        if !is_deleted {
+        if update == CacheUpdate::Store {
             let (node, id) = node_and_pool(slice);
             self.slices.insert(name.clone(), slice.clone());
             self.pools.entry(id.clone()).or_default().insert(slice);

@@ -8,6 +8,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
+use crate::scheduling_queue::PendingPodCounts;
+
 type Labels = [(&'static str, &'static str); 1];
 
 #[derive(Clone, Debug)]
@@ -44,11 +46,11 @@ impl SchedulerMetrics {
         self.attempt_seconds.observe(took.as_secs_f64());
     }
 
-    pub(crate) fn pending_pods(&self, (ready, backoff, unschedulable): (usize, usize, usize)) {
+    pub(crate) fn pending_pods(&self, counts: PendingPodCounts) {
         for (queue, n) in [
-            ("active", ready),
-            ("backoff", backoff),
-            ("unschedulable", unschedulable),
+            ("active", counts.active),
+            ("backoff", counts.backoff),
+            ("unschedulable", counts.unschedulable),
         ] {
             self.pending_pods
                 .get_or_create(&[("queue", queue)])

@@ -34,6 +34,25 @@ use crate::pod::Pod;
 /// The highest score of a plugin (upstream's `MaxNodeScore`).
 pub const SCORE_MAX: i64 = 100;
 
+/// Whether another pod is added to the counts of a scheduling cycle, or removed from them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PodDelta {
+    /// The pod is counted from now on.
+    Add,
+    /// The pod is no longer counted.
+    Remove,
+}
+
+impl PodDelta {
+    /// The change of a count that includes the pod.
+    fn amount(self) -> i64 {
+        match self {
+            PodDelta::Add => 1,
+            PodDelta::Remove => -1,
+        }
+    }
+}
+
 macro_rules! plugins {
     ($($name:ident),*) => {
         /// A plugin that rejects or scores nodes, in the order in which they run.
@@ -319,7 +338,7 @@ impl<'a> CycleState<'a> {
             let (mut state, mut info) = (self.clone(), info.clone());
             for p in std::iter::once(first).chain(competing) {
                 info.add(p.clone());
-                state.adjust_for_pod(p, info.index, 1);
+                state.adjust_for_pod(p, info.index, PodDelta::Add);
             }
             state.filter(&info)?;
         }
@@ -331,12 +350,12 @@ impl<'a> CycleState<'a> {
         self.devices.as_ref()?.pod_rejection()
     }
 
-    /// Adds (`delta` is 1) or removes (`delta` is -1) another pod on a node in this state, without changing the cache.
-    pub fn adjust_for_pod(&mut self, other: &Pod, node: usize, delta: i64) {
+    /// Adds or removes another pod on a node in this state, without changing the cache.
+    pub fn adjust_for_pod(&mut self, other: &Pod, node: usize, delta: PodDelta) {
         self.volume_restrictions.count_pod(self.pod, other, delta);
         self.spread.count_pod(other, node, delta);
         self.affinity
-            .count_pod(self.pod, other, (node, delta), self.cache);
+            .count_pod(self.pod, other, node, delta, self.cache);
     }
 
     /// The scores of feasible nodes: the weighted sums of the plugins' scores.

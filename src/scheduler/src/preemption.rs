@@ -11,7 +11,7 @@ use kontiki_reconcile::View;
 use serde::Deserialize;
 
 use crate::cache::{NodeInfo, SchedulerCache};
-use crate::plugins::{CycleState, Profile, Reasons};
+use crate::plugins::{CycleState, PodDelta, Profile, Reasons};
 use crate::pod::Pod;
 use crate::select_node::{FitError, count_reasons};
 
@@ -234,7 +234,7 @@ fn select_victims(
     let (mut state, mut info) = (state.clone(), info.clone());
     for p in &lower {
         info.remove(&p.metadata.uid);
-        state.adjust_for_pod(p, info.index, -1);
+        state.adjust_for_pod(p, info.index, PodDelta::Remove);
     }
     state.filter_with_nominated(&info).map_err(|r| r.reasons)?;
     let violating = budget_violations_by_pod(&lower, budgets);
@@ -247,10 +247,10 @@ fn select_victims(
             .filter(|(_, v)| **v == violates)
         {
             info.add(p.clone());
-            state.adjust_for_pod(p, info.index, 1);
+            state.adjust_for_pod(p, info.index, PodDelta::Add);
             if state.filter_with_nominated(&info).is_err() {
                 info.remove(&p.metadata.uid);
-                state.adjust_for_pod(p, info.index, -1);
+                state.adjust_for_pod(p, info.index, PodDelta::Remove);
                 victims.push(p.clone());
                 violations += usize::from(violates);
             }

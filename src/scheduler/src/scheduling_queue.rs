@@ -49,6 +49,17 @@ struct QueuedPod {
     position: QueuePosition,
 }
 
+/// The number of pods in each part of the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PendingPodCounts {
+    /// Pods that are ready for an attempt.
+    pub active: usize,
+    /// Pods that wait for the end of their backoff.
+    pub backoff: usize,
+    /// Pods that wait for a change in the cluster.
+    pub unschedulable: usize,
+}
+
 /// The pods without a node. The current time is passed in by the caller.
 #[derive(Debug, Default)]
 pub struct SchedulingQueue {
@@ -236,9 +247,12 @@ impl SchedulingQueue {
     }
 
     /// The numbers of active, backing off and unschedulable pods.
-    pub fn pending_pods(&self) -> (usize, usize, usize) {
-        let backoff = self.backoff.len() + self.error_backoff.len();
-        (self.active.len(), backoff, self.unschedulable.len())
+    pub fn pending_pods(&self) -> PendingPodCounts {
+        PendingPodCounts {
+            active: self.active.len(),
+            backoff: self.backoff.len() + self.error_backoff.len(),
+            unschedulable: self.unschedulable.len(),
+        }
     }
 
     fn retry(&mut self, serial: u64, since: Instant, now: Instant) {
@@ -443,7 +457,11 @@ mod tests {
         q.requeue("b", fit.clone(), now);
         assert_eq!(
             q.pending_pods(),
-            (1, 1, 1),
+            PendingPodCounts {
+                active: 1,
+                backoff: 1,
+                unschedulable: 1
+            },
             "the event was before b was popped"
         );
         assert!(q.events.is_empty(), "no pod in flight needs them");
@@ -453,7 +471,15 @@ mod tests {
         }
         assert_eq!(q.events.len(), EVENTS_MAX);
         q.requeue("c", fit, now);
-        assert_eq!(q.pending_pods(), (0, 2, 1), "an event was missed");
+        assert_eq!(
+            q.pending_pods(),
+            PendingPodCounts {
+                active: 0,
+                backoff: 2,
+                unschedulable: 1
+            },
+            "an event was missed"
+        );
     }
 
     #[test]
@@ -471,7 +497,11 @@ mod tests {
         q.requeue("p", [Plugin::NodeAffinity].into(), later);
         assert_eq!(
             q.pending_pods(),
-            (0, 1, 0),
+            PendingPodCounts {
+                active: 0,
+                backoff: 1,
+                unschedulable: 0
+            },
             "the pod has changed during the attempt"
         );
     }

@@ -10,6 +10,8 @@ use kontiki_reconcile::volumes::{
     ClaimReference, PersistentVolume, PersistentVolumeClaim, StorageClass, find_matching_volumes,
 };
 
+use crate::cache::CacheUpdate;
+
 /// Claims by namespace and name, volumes and classes by name.
 #[derive(Clone, Debug, Default)]
 pub struct StorageObjects {
@@ -25,25 +27,25 @@ pub struct StorageObjects {
 
 impl StorageObjects {
     /// Stores a claim, or removes a deleted one.
-    pub fn set_claim(&mut self, claim: &Arc<PersistentVolumeClaim>, is_deleted: bool) {
+    pub fn set_claim(&mut self, claim: &Arc<PersistentVolumeClaim>, update: CacheUpdate) {
         let m = &claim.metadata;
         insert_or_remove(
             &mut self.claims,
             (m.namespace.clone(), m.name.clone()),
             claim,
-            is_deleted,
+            update,
         );
     }
 
     /// Stores a volume, or removes a deleted one.
-    pub fn set_volume(&mut self, volume: &Arc<PersistentVolume>, is_deleted: bool) {
+    pub fn set_volume(&mut self, volume: &Arc<PersistentVolume>, update: CacheUpdate) {
         let name = &volume.metadata.name;
         self.reserved.retain(|_, v| v.metadata.name != *name);
         insert_or_remove(
             &mut self.volumes,
             volume.metadata.name.clone(),
             volume,
-            is_deleted,
+            update,
         );
     }
 
@@ -85,12 +87,12 @@ impl StorageObjects {
     }
 
     /// Stores a class, or removes a deleted one.
-    pub fn set_class(&mut self, class: &Arc<StorageClass>, is_deleted: bool) {
+    pub fn set_class(&mut self, class: &Arc<StorageClass>, update: CacheUpdate) {
         insert_or_remove(
             &mut self.classes,
             class.metadata.name.clone(),
             class,
-            is_deleted,
+            update,
         );
     }
 
@@ -132,9 +134,9 @@ fn insert_or_remove<K: std::hash::Hash + Eq, V>(
     objects: &mut HashMap<K, Arc<V>>,
     key: K,
     value: &Arc<V>,
-    is_deleted: bool,
+    update: CacheUpdate,
 ) {
-    if is_deleted {
+    if update == CacheUpdate::Remove {
         objects.remove(&key);
     } else {
         objects.insert(key, value.clone());

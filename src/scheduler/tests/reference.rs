@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kontiki_scheduler::cache::SchedulerCache;
 use kontiki_scheduler::constraints::PodAffinityTerm;
 use kontiki_scheduler::node::SchedulerNode;
-use kontiki_scheduler::plugins::{CycleState, Profile};
+use kontiki_scheduler::plugins::{CycleState, PodDelta, Profile};
 use kontiki_scheduler::pod::Pod;
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -257,7 +257,7 @@ proptest! {
         };
         let mut state = CycleState::new(&pod, &cache, &profile).expect("the pod passes the pre-filters");
         let index = cache.node(&node.to_string()).expect("it has a pod").index;
-        state.adjust_for_pod(&removed, index, -1);
+        state.adjust_for_pod(&removed, index, PodDelta::Remove);
         for (node, info) in cache.nodes() {
             prop_assert_eq!(state.filter(info).is_ok(), cluster.fits(&pod, node), "without {}", victim);
         }

@@ -8,6 +8,7 @@ use kontiki_api::meta::null_is_default;
 use kontiki_reconcile::View;
 use serde::Deserialize;
 
+use super::CacheUpdate;
 use super::selectors::SelectorIndex;
 use crate::pod::Pod;
 
@@ -70,7 +71,7 @@ pub struct Services(HashMap<String, ServicesOfNamespace>);
 
 impl Services {
     /// Stores a Service, or removes a deleted one.
-    pub fn set(&mut self, service: &Service, is_deleted: bool) {
+    pub fn set(&mut self, service: &Service, update: CacheUpdate) {
         let (metadata, selector) = (&service.metadata, &service.spec.selector);
         if let Some(services) = self.0.get_mut(&metadata.namespace) {
             services.remove(&metadata.name);
@@ -78,7 +79,7 @@ impl Services {
                 self.0.remove(&metadata.namespace);
             }
         }
-        if !is_deleted && !selector.is_empty() {
+        if update == CacheUpdate::Store && !selector.is_empty() {
             let services = self.0.entry(metadata.namespace.clone()).or_default();
             services.insert(&metadata.name, selector);
         }

@@ -3,7 +3,7 @@
 use kontiki_api::labels::Selector;
 
 use super::Profile;
-use super::{Plugin, Rejection, SCORE_MAX};
+use super::{Plugin, PodDelta, Rejection, SCORE_MAX};
 use crate::cache::{
     DomainCounts, ExistingTerm, Namespaces, NodeInfo, PodFilter, PodSelector, SchedulerCache,
     TermKind,
@@ -42,10 +42,10 @@ impl CountedTerms {
         }
     }
 
-    fn count_pod(&mut self, other: &Pod, node: usize, n: i64) {
+    fn count_pod(&mut self, other: &Pod, node: usize, delta: PodDelta) {
         if self.filter.matches(other) {
             for pods in &mut self.counts_by_term {
-                pods.add(node, n);
+                pods.add(node, delta.amount());
             }
         }
     }
@@ -96,16 +96,17 @@ impl PreFilterState {
             && self.existing_anti_affinity.is_empty()
     }
 
-    /// Adds (1) or removes (-1) another pod on a node in this state.
+    /// Adds or removes another pod on a node in this state.
     pub fn count_pod(
         &mut self,
         pod: &Pod,
         other: &Pod,
-        (node, n): (usize, i64),
+        node: usize,
+        delta: PodDelta,
         cache: &SchedulerCache,
     ) {
         for terms in self.affinity.iter_mut().chain(&mut self.anti_affinity) {
-            terms.count_pod(other, node, n);
+            terms.count_pod(other, node, delta);
         }
         if other.spec.affinity.pod_anti_affinity.required.is_empty() {
             return;
@@ -114,7 +115,7 @@ impl PreFilterState {
         for term in ExistingTerm::for_pod(other) {
             if term.kind == TermKind::RequiredAntiAffinity && term.matches(pod, namespace) {
                 counts_for_key(&mut self.existing_anti_affinity, &term.topology_key, cache)
-                    .add(node, n);
+                    .add(node, delta.amount());
             }
         }
     }

@@ -80,6 +80,7 @@ mod tests {
     use serde_json::json;
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
+    use crate::cache::CacheUpdate;
 
     #[test]
     fn volumes_are_counted_once_for_each_driver() {
@@ -93,15 +94,17 @@ mod tests {
         for name in ["a", "b", "c"] {
             let volume = json!({"metadata": {"name": name}, "spec": {"csi": {"driver": "d", "volumeHandle": name}}});
             let volume = serde_json::from_value(volume).expect("a volume");
-            c.storage.set_volume(&Arc::new(volume), false);
+            c.storage.set_volume(&Arc::new(volume), CacheUpdate::Store);
             let claim = json!({"metadata": {"namespace": "ns", "name": name, "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
                 "spec": {"volumeName": name}});
             let claim = serde_json::from_value(claim).expect("a claim");
-            c.storage.set_claim(&Arc::new(claim), false);
+            c.storage.set_claim(&Arc::new(claim), CacheUpdate::Store);
         }
         let limits = json!({"metadata": {"name": "limited"}, "spec": {"drivers": [{"name": "d", "allocatable": {"count": 2}}]}});
         let limits = serde_json::from_value(limits).expect("a CSINode");
-        c.storage.csi.set_node(&Arc::new(limits), false);
+        c.storage
+            .csi
+            .set_node(&Arc::new(limits), CacheUpdate::Store);
         assert_eq!(
             fits_by_node(&using("p", &["a", "b", "c"]), &c),
             [false, true]
@@ -112,7 +115,9 @@ mod tests {
         let attachment = json!({"metadata": {"name": "x"},
             "spec": {"attacher": "d", "nodeName": "limited", "source": {"persistentVolumeName": "c"}}});
         let attachment = serde_json::from_value(attachment).expect("a VolumeAttachment");
-        c.storage.csi.set_attachment(&Arc::new(attachment), false);
+        c.storage
+            .csi
+            .set_attachment(&Arc::new(attachment), CacheUpdate::Store);
         assert_eq!(fits_by_node(&using("p", &["b"]), &c), [false, true]);
     }
 }

@@ -11,7 +11,7 @@ use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, is_tolerated};
 use kontiki_api::well_known::HOSTNAME_LABEL;
 
 use super::Profile;
-use super::{Plugin, Rejection, SCORE_MAX, node_affinity};
+use super::{Plugin, PodDelta, Rejection, SCORE_MAX, node_affinity};
 use crate::cache::{
     Namespaces, NodeCounts, NodeCriteria, NodeInfo, PodFilter, PodSelector, SchedulerCache,
     TopologyDomains,
@@ -267,11 +267,11 @@ impl PreFilterState {
         self.0.is_empty()
     }
 
-    /// Adds (`n` is 1) or removes (`n` is -1) another pod on a node in this state.
-    pub fn count_pod(&mut self, other: &Pod, node: usize, n: i64) {
+    /// Adds or removes another pod on a node in this state.
+    pub fn count_pod(&mut self, other: &Pod, node: usize, delta: PodDelta) {
         for c in &mut self.0 {
             if !c.constraint.counts_nothing() && c.constraint.filter.matches(other) {
-                c.add(node, n);
+                c.add(node, delta.amount());
                 c.update_lowest();
             }
         }
@@ -459,6 +459,7 @@ mod tests {
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
+    use crate::cache::CacheUpdate;
 
     fn node_in_zone(name: &str, zone: &str) -> SchedulerNode {
         node(
@@ -570,9 +571,9 @@ mod tests {
         assert_eq!(scores(&app_pod("p"), &c), [0, 0]);
         let service = json!({"metadata": {"namespace": "ns", "name": "s"}, "spec": {"selector": {"app": "x"}}});
         let service = serde_json::from_value(service).expect("a Service");
-        c.services.set(&service, false);
+        c.services.set(&service, CacheUpdate::Store);
         assert_eq!(scores(&app_pod("p"), &c), spread);
-        c.services.set(&service, true);
+        c.services.set(&service, CacheUpdate::Remove);
         assert_eq!(scores(&app_pod("p"), &c), [0, 0]);
     }
 

@@ -236,24 +236,25 @@ mod tests {
 
     use super::super::testing::{node, pod};
     use super::*;
+    use crate::cache::CacheUpdate;
 
     fn storage(claim: &Value, provisioner: &str, mode: &str) -> StorageObjects {
         let mut all = StorageObjects::default();
         let class = json!({"metadata": {"name": "c"}, "provisioner": provisioner, "volumeBindingMode": mode});
         all.set_class(
             &Arc::new(serde_json::from_value(class).expect("a class")),
-            false,
+            CacheUpdate::Store,
         );
         let on_a = json!({"required": {"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]}]}});
         let volume = json!({"metadata": {"name": "v"}, "spec": {"storageClassName": "c", "nodeAffinity": on_a},
             "status": {"phase": "Available"}});
         all.set_volume(
             &Arc::new(serde_json::from_value(volume).expect("a volume")),
-            false,
+            CacheUpdate::Store,
         );
         all.set_claim(
             &Arc::new(serde_json::from_value(claim.clone()).expect("a claim")),
-            false,
+            CacheUpdate::Store,
         );
         all
     }
@@ -324,14 +325,14 @@ mod tests {
         };
         let mut all = storage(&claim("d"), NO_PROVISIONER, "WaitForFirstConsumer");
         let other = serde_json::from_value(claim("e")).expect("a claim");
-        all.set_claim(&Arc::new(other), false);
+        all.set_claim(&Arc::new(other), CacheUpdate::Store);
         for (name, node) in [("v", "a"), ("w", "b"), ("x", "b")] {
             let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
             let affinity = json!({"required": {"nodeSelectorTerms": [{"matchFields": [field]}]}});
             let volume = json!({"metadata": {"name": name}, "status": {"phase": "Available"},
                 "spec": {"storageClassName": "c", "capacity": {"storage": "1Gi"}, "nodeAffinity": affinity}});
             let volume = serde_json::from_value(volume).expect("a volume");
-            all.set_volume(&Arc::new(volume), false);
+            all.set_volume(&Arc::new(volume), CacheUpdate::Store);
         }
         assert_eq!(reasons_for(&["d"], &all), [""; 2]);
         assert_eq!(reasons_for(&["d", "e"], &all), [BIND_CONFLICT, ""]);
@@ -345,12 +346,12 @@ mod tests {
         assert_eq!(reasons(&all), [""; 2]);
         let driver = json!({"metadata": {"name": "driver"}, "spec": {"storageCapacity": true}});
         let driver = Arc::new(serde_json::from_value(driver).expect("a CSIDriver"));
-        all.csi.set_driver(&driver, false);
+        all.csi.set_driver(&driver, CacheUpdate::Store);
         assert_eq!(reasons(&all), [NO_SPACE; 2]);
         for (capacity, want) in [("4Gi", NO_SPACE), ("5Gi", "")] {
             let capacity = json!({"metadata": {"name": "x"}, "storageClassName": "c", "capacity": capacity, "nodeTopology": {}});
             let capacity = Arc::new(serde_json::from_value(capacity).expect("a capacity"));
-            all.csi.set_capacity(&capacity, false);
+            all.csi.set_capacity(&capacity, CacheUpdate::Store);
             assert_eq!(reasons(&all), [want; 2]);
         }
     }

@@ -2,7 +2,7 @@
 
 use kontiki_reconcile::View;
 
-use super::{Plugin, Rejection};
+use super::{Plugin, PodDelta, Rejection};
 use crate::cache::{NodeInfo, SchedulerCache};
 use crate::cluster_event::ClusterEvent;
 use crate::pod::Pod;
@@ -46,14 +46,14 @@ impl PreFilterState {
         Ok(out)
     }
 
-    /// Adds (`n` is 1) or removes (`n` is -1) another pod in this state.
-    pub fn count_pod(&mut self, pod: &Pod, other: &Pod, n: i64) {
+    /// Adds or removes another pod in this state.
+    pub fn count_pod(&mut self, pod: &Pod, other: &Pod, delta: PodDelta) {
         if self.exclusive_claims.is_empty() || other.metadata.namespace != pod.metadata.namespace {
             return;
         }
         let claims = other.spec.pvcs.iter();
         let shared = claims.filter(|c| self.exclusive_claims.contains(&c.name));
-        self.uses += n * i64::try_from(shared.count()).unwrap_or(i64::MAX);
+        self.uses += delta.amount() * i64::try_from(shared.count()).unwrap_or(i64::MAX);
     }
 
     /// Rejects all nodes while a claim is in use, and nodes on which a disk of the pod is in use.
@@ -98,6 +98,7 @@ mod tests {
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
+    use crate::cache::CacheUpdate;
 
     fn using(name: &str, volume: &Value) -> Pod {
         pod(name, &json!({}), &json!({"volumes": [volume]}))
@@ -136,14 +137,14 @@ mod tests {
         let claim = json!({"metadata": {"namespace": "ns", "name": "d"}, "spec": {"accessModes": ["ReadWriteOncePod"]}});
         let claim = Arc::new(serde_json::from_value(claim).expect("a claim"));
         let mut c = cache_with(vec![node("a", &json!({}), &json!({}))], vec![]);
-        c.storage.set_claim(&claim, false);
+        c.storage.set_claim(&claim, CacheUpdate::Store);
         let p = using("p", &volume);
         let uses = |c: &SchedulerCache| PreFilterState::new(&p, c).expect("the claim exists").uses;
         assert_eq!(uses(&c), 0);
         c.assign(Arc::new(using("q", &volume)), "a");
         assert_eq!(uses(&c), 1);
         let mut state = PreFilterState::new(&p, &c).expect("the claim exists");
-        state.count_pod(&p, &using("q", &volume), -1);
+        state.count_pod(&p, &using("q", &volume), PodDelta::Remove);
         assert_eq!(state.uses, 0, "a victim of preemption no longer uses it");
         c.unassign("q");
         assert_eq!(uses(&c), 0);

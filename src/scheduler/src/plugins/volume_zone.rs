@@ -115,6 +115,7 @@ mod tests {
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
+    use crate::cache::CacheUpdate;
 
     #[test]
     fn a_pod_runs_in_a_zone_of_its_volume() {
@@ -129,7 +130,7 @@ mod tests {
         let claim = json!({"metadata": {"namespace": "ns", "name": "d", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
             "spec": {"volumeName": "v"}});
         let claim = serde_json::from_value(claim).expect("a claim");
-        c.storage.set_claim(&Arc::new(claim), false);
+        c.storage.set_claim(&Arc::new(claim), CacheUpdate::Store);
         let volume = json!({"persistentVolumeClaim": {"claimName": "d"}});
         let p = pod("p", &json!({}), &json!({"volumes": [volume]}));
         for (label, value, want) in [
@@ -139,7 +140,7 @@ mod tests {
         ] {
             let volume = json!({"metadata": {"name": "v", "labels": {label: value}}});
             let volume = serde_json::from_value(volume).expect("a volume");
-            c.storage.set_volume(&Arc::new(volume), false);
+            c.storage.set_volume(&Arc::new(volume), CacheUpdate::Store);
             assert_eq!(fits_by_node(&p, &c), want, "{label} {value}");
         }
     }

@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 
 use super::SchedulingLoop;
-use crate::cache::SchedulerCache;
+use crate::cache::{CacheUpdate, SchedulerCache};
 use crate::plugins::Plugin;
 use crate::plugins::volume_binding::{can_provision, volumes_to_bind};
 use crate::pod::Pod;
@@ -164,8 +164,7 @@ impl SchedulingLoop {
             let storage = &mut s.cache.storage;
             // The informer may have shown the volume already.
             if storage.unwritten_reservation(claim).is_some() {
-                // `false`: not deleted.
-                storage.set_volume(&Arc::new(written), false);
+                storage.set_volume(&Arc::new(written), CacheUpdate::Store);
             }
         }
         Ok(())
@@ -192,8 +191,7 @@ impl SchedulingLoop {
             let storage = &mut s.cache.storage;
             let current = storage.claim(&metadata.namespace, &metadata.name);
             if current.is_some_and(|c| c.metadata.resource_version == metadata.resource_version) {
-                // `false`: not deleted.
-                storage.set_claim(&Arc::new(claim), false);
+                storage.set_claim(&Arc::new(claim), CacheUpdate::Store);
             }
         }
         Ok(())

@@ -6,7 +6,7 @@ use kontiki_reconcile::{Event, Informer, View};
 use tokio::time::Instant;
 
 use super::{Namespace, SchedulingLoop};
-use crate::cache::SchedulerCache;
+use crate::cache::{CacheUpdate, SchedulerCache};
 use crate::cluster_event::ClusterEvent;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
@@ -29,73 +29,73 @@ impl SchedulingLoop {
             .add_event_handler(move |e| this.on_namespace_event(e));
         let this = self.clone();
         informers.services.add_event_handler(move |e| {
-            let is_deleted = matches!(e, Event::Deleted(_));
-            this.state.lock().cache.services.set(e.object(), is_deleted);
+            let update = cache_update(e);
+            this.state.lock().cache.services.set(e.object(), update);
         });
         self.add_storage_event_handlers(&informers.storage);
         self.add_device_event_handlers(informers);
     }
 
     fn add_device_event_handlers(self: &Arc<Self>, informers: &SchedulerInformers) {
-        self.add_cache_handler(&informers.resource_claims, |c, claim, is_deleted| {
-            Some(if c.devices.set_claim(claim, is_deleted) {
+        self.add_cache_handler(&informers.resource_claims, |c, claim, update| {
+            Some(if c.devices.set_claim(claim, update) {
                 ClusterEvent::DevicesChanged
             } else {
                 ClusterEvent::ResourceClaimChanged(claim.clone())
             })
         });
-        self.add_cache_handler(&informers.device_classes, |c, class, is_deleted| {
-            c.devices.set_class(class, is_deleted);
+        self.add_cache_handler(&informers.device_classes, |c, class, update| {
+            c.devices.set_class(class, update);
             Some(ClusterEvent::DevicesChanged)
         });
-        self.add_cache_handler(&informers.resource_slices, |c, slice, is_deleted| {
-            c.devices.set_slice(slice, is_deleted);
+        self.add_cache_handler(&informers.resource_slices, |c, slice, update| {
+            c.devices.set_slice(slice, update);
             Some(ClusterEvent::DevicesChanged)
         });
     }
 
     fn add_storage_event_handlers(self: &Arc<Self>, storage: &StorageInformers) {
-        self.add_cache_handler(&storage.claims, |c, claim, is_deleted| {
-            c.storage.set_claim(claim, is_deleted);
+        self.add_cache_handler(&storage.claims, |c, claim, update| {
+            c.storage.set_claim(claim, update);
             Some(ClusterEvent::PvcChanged(claim.clone()))
         });
-        self.add_cache_handler(&storage.volumes, |c, volume, is_deleted| {
-            c.storage.set_volume(volume, is_deleted);
+        self.add_cache_handler(&storage.volumes, |c, volume, update| {
+            c.storage.set_volume(volume, update);
             Some(ClusterEvent::PersistentVolumeChanged)
         });
-        self.add_cache_handler(&storage.classes, |c, class, is_deleted| {
-            c.storage.set_class(class, is_deleted);
+        self.add_cache_handler(&storage.classes, |c, class, update| {
+            c.storage.set_class(class, update);
             Some(ClusterEvent::StorageClassChanged(class.clone()))
         });
-        self.add_cache_handler(&storage.csi_nodes, |c, node, is_deleted| {
-            c.storage.csi.set_node(node, is_deleted);
+        self.add_cache_handler(&storage.csi_nodes, |c, node, update| {
+            c.storage.csi.set_node(node, update);
             Some(ClusterEvent::CsiChanged)
         });
-        self.add_cache_handler(&storage.csi_drivers, |c, driver, is_deleted| {
-            c.storage.csi.set_driver(driver, is_deleted);
+        self.add_cache_handler(&storage.csi_drivers, |c, driver, update| {
+            c.storage.csi.set_driver(driver, update);
             Some(ClusterEvent::CsiChanged)
         });
-        self.add_cache_handler(&storage.csi_capacities, |c, capacity, is_deleted| {
-            c.storage.csi.set_capacity(capacity, is_deleted);
+        self.add_cache_handler(&storage.csi_capacities, |c, capacity, update| {
+            c.storage.csi.set_capacity(capacity, update);
             Some(ClusterEvent::CsiChanged)
         });
-        self.add_cache_handler(&storage.attachments, |c, attachment, is_deleted| {
-            c.storage.csi.set_attachment(attachment, is_deleted);
+        self.add_cache_handler(&storage.attachments, |c, attachment, update| {
+            c.storage.csi.set_attachment(attachment, update);
             // Only the deletion of an attachment can make a pod schedulable.
-            is_deleted.then_some(ClusterEvent::CsiChanged)
+            (update == CacheUpdate::Remove).then_some(ClusterEvent::CsiChanged)
         });
     }
 
-    /// Applies an informer's events to the cache with `set` (its flag: deleted), and retries the pods that the change may help.
+    /// Applies an informer's events to the cache with `set`, and retries the pods that the change may help.
     fn add_cache_handler<V: View>(
         self: &Arc<Self>,
         informer: &Informer<V>,
-        set: fn(&mut SchedulerCache, &Arc<V>, bool) -> Option<ClusterEvent>,
+        set: fn(&mut SchedulerCache, &Arc<V>, CacheUpdate) -> Option<ClusterEvent>,
     ) {
         let this = self.clone();
         informer.add_event_handler(move |e| {
             let mut s = this.state.lock();
-            let change = set(&mut s.cache, e.object(), matches!(e, Event::Deleted(_)));
+            let change = set(&mut s.cache, e.object(), cache_update(e));
             if let Some(change) = change {
                 s.queue.retry_on_event(change, Instant::now());
             }
@@ -210,6 +210,13 @@ impl SchedulingLoop {
             drop(state);
             self.queue_changed.notify_one();
         }
+    }
+}
+
+fn cache_update<V>(event: &Event<V>) -> CacheUpdate {
+    match event {
+        Event::Added(_) | Event::Updated { .. } => CacheUpdate::Store,
+        Event::Deleted(_) => CacheUpdate::Remove,
     }
 }
 

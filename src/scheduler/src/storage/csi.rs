@@ -9,6 +9,8 @@ use kontiki_api::{ObjectMeta, Quantity};
 use kontiki_reconcile::View;
 use serde::Deserialize;
 
+use crate::cache::CacheUpdate;
+
 /// A CSINode: the drivers of a node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -144,41 +146,36 @@ pub struct CsiObjects {
 
 impl CsiObjects {
     /// Stores a CSINode, or removes a deleted one.
-    pub fn set_node(&mut self, node: &Arc<CsiNode>, is_deleted: bool) {
-        super::insert_or_remove(
-            &mut self.nodes,
-            node.metadata.name.clone(),
-            node,
-            is_deleted,
-        );
+    pub fn set_node(&mut self, node: &Arc<CsiNode>, update: CacheUpdate) {
+        super::insert_or_remove(&mut self.nodes, node.metadata.name.clone(), node, update);
     }
 
     /// Stores a CSIDriver, or removes a deleted one.
-    pub fn set_driver(&mut self, driver: &Arc<CsiDriver>, is_deleted: bool) {
+    pub fn set_driver(&mut self, driver: &Arc<CsiDriver>, update: CacheUpdate) {
         super::insert_or_remove(
             &mut self.drivers,
             driver.metadata.name.clone(),
             driver,
-            is_deleted,
+            update,
         );
     }
 
     /// Stores a CSIStorageCapacity, or removes a deleted one.
-    pub fn set_capacity(&mut self, capacity: &Arc<CsiStorageCapacity>, is_deleted: bool) {
+    pub fn set_capacity(&mut self, capacity: &Arc<CsiStorageCapacity>, update: CacheUpdate) {
         let m = &capacity.metadata;
         let key = (m.namespace.clone(), m.name.clone());
-        super::insert_or_remove(&mut self.capacities, key, capacity, is_deleted);
+        super::insert_or_remove(&mut self.capacities, key, capacity, update);
     }
 
     /// Stores a VolumeAttachment, or removes a deleted one.
-    pub fn set_attachment(&mut self, attachment: &Arc<VolumeAttachment>, is_deleted: bool) {
+    pub fn set_attachment(&mut self, attachment: &Arc<VolumeAttachment>, update: CacheUpdate) {
         let node = &attachment.spec.node_name;
         let node_attachments = self.attachments.entry(node.clone()).or_default();
         super::insert_or_remove(
             node_attachments,
             attachment.metadata.name.clone(),
             attachment,
-            is_deleted,
+            update,
         );
         if node_attachments.is_empty() {
             self.attachments.remove(node);

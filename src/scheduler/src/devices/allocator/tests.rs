@@ -5,6 +5,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::cache::CacheUpdate;
 
 fn view<T: DeserializeOwned>(object: &Value) -> Arc<T> {
     Arc::new(T::deserialize(object).expect("a valid object"))
@@ -48,9 +49,9 @@ impl DeviceCluster {
         let mut objects = DeviceObjects::default();
         let config = json!([{"opaque": {"driver": "d.io", "parameters": {"of": "class"}}}]);
         let class = json!({"metadata": {"name": "any"}, "spec": {"config": config}});
-        objects.set_class(&view(&class), false);
+        objects.set_class(&view(&class), CacheUpdate::Store);
         for slice in slices {
-            objects.set_slice(&view(slice), false);
+            objects.set_slice(&view(slice), CacheUpdate::Store);
         }
         DeviceCluster {
             objects,
@@ -68,7 +69,7 @@ impl DeviceCluster {
         let mut results = allocate(&self.objects, &node, &[&claim], &mut 100_000)?;
         claim.status.allocation = results.pop();
         let claim = Arc::new(claim);
-        self.objects.set_claim(&claim, false);
+        self.objects.set_claim(&claim, CacheUpdate::Store);
         Ok(claim)
     }
 
@@ -105,7 +106,7 @@ fn a_device_is_allocated_again_only_after_its_claim_is_deleted() {
     assert_eq!(c.request_outcome(&all(false)), NO_DEVICES_ERROR);
     assert_eq!(c.request_outcome(&all(true)), "r=d0 r=d1 r=d2");
     let first = c.objects.claim("ns", "c1").expect("stored").clone();
-    assert!(c.objects.set_claim(&first, true));
+    assert!(c.objects.set_claim(&first, CacheUpdate::Remove));
     assert_eq!(c.request_outcome(&json!({})), "r=d2");
 }
 
@@ -173,12 +174,14 @@ fn only_complete_and_valid_pools_of_the_newest_generation_are_used() {
         c.request_outcome(&all)
             .ends_with("resource pool d.io/p is currently being updated")
     );
-    c.objects.set_slice(&view(&part("b", 2, 2, "a")), false);
+    c.objects
+        .set_slice(&view(&part("b", 2, 2, "a")), CacheUpdate::Store);
     assert_eq!(
         c.request_outcome(&json!({})),
         "invalid resource pools were encountered"
     );
-    c.objects.set_slice(&view(&part("b", 2, 2, "b")), false);
+    c.objects
+        .set_slice(&view(&part("b", 2, 2, "b")), CacheUpdate::Store);
     assert_eq!(c.request_outcome(&all), "r=a r=b");
 }
 
@@ -298,7 +301,7 @@ proptest! {
         let mut held: Vec<Arc<ResourceClaim>> = Vec::new();
         for (count, frees_oldest) in steps {
             if frees_oldest && !held.is_empty() {
-                c.objects.set_claim(&held.remove(0), true);
+                c.objects.set_claim(&held.remove(0), CacheUpdate::Remove);
             }
             let is_free = |name: &str| !held.iter().flat_map(|c| c.allocated_devices()).any(|d| d.device == name);
             let free_of = |node: i64| (0..numa.len()).filter(|i| numa[*i] == node && is_free(&format!("d{i}"))).count();
