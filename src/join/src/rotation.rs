@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use kontiki_base::{Backoff, Clock, Tasks, error_chain};
+use kontiki_pki::files::ReadableBy;
 use kontiki_pki::rotation::{self, Validity};
 use kontiki_pki::{Identity, Profile, files};
 use kontiki_reconcile::Client;
@@ -163,8 +164,7 @@ async fn renew(
 /// Returns whether the certificate was saved, as a secret file. A full disk does not prevent its use; it is saved later, for the next
 /// start.
 fn save(certificate: &RotatedCertificate, identity: &Identity) -> bool {
-    let is_secret = true;
-    match files::write(&certificate.path, &identity.to_pem(), is_secret) {
+    match files::write(&certificate.path, &identity.to_pem(), ReadableBy::Owner) {
         Ok(()) => true,
         Err(e) => {
             tracing::warn!(
@@ -216,7 +216,7 @@ mod tests {
         assert!(load(&path, &profile("192.0.2.1")).expect("none").is_none());
         let ca = Ca::create("kubernetes").expect("a CA");
         let identity = ca.issue(&profile("192.0.2.1")).expect("issued");
-        files::write(&path, &identity.to_pem(), true).expect("written");
+        files::write(&path, &identity.to_pem(), ReadableBy::Owner).expect("written");
         assert!(load(&path, &profile("192.0.2.1")).expect("there").is_some());
         assert!(load(&path, &profile("192.0.2.2")).expect("there").is_none());
     }

@@ -11,6 +11,7 @@ use kontiki_base::Tasks;
 use kontiki_client::{Config as RemoteConfig, RestClient};
 use kontiki_join::NodeIdentity;
 use kontiki_pki::ca::{FRONT_PROXY_COMMON_NAME, SubjectAltNames};
+use kontiki_pki::files::ReadableBy;
 use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_pki::{Identity, Pki, Profile, files, kubeconfig};
 
@@ -142,8 +143,8 @@ impl MasterCertificates {
         let write = |file: &str, url: &str| {
             let text = kubeconfig::with_identity("kontiki", url, ca_pem, user, &admin);
             let path = config.config_dir.join(file);
-            let is_secret = true;
-            files::write(&path, &text, is_secret).with_context(|| format!("cannot write {file}"))
+            files::write(&path, &text, ReadableBy::Owner)
+                .with_context(|| format!("cannot write {file}"))
         };
         let (local, virtual_url) = (local_url(config), virtual_ip_url(config));
         if virtual_url.is_some() {

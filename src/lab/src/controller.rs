@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use kontiki_client::RestClient;
+use kontiki_pki::files::ReadableBy;
 use tokio::process::Child;
 
 use crate::bridge::{self, DroppedFrames};
@@ -207,8 +208,7 @@ impl LabController {
             let masters = masters.filter(|n| n.role == NodeRole::Master);
             let masters: Vec<_> = masters.map(|n| (n.name.clone(), n.port)).collect();
             let text = kubeconfig::render(&access.admin, self.config.port, &masters);
-            let is_secret = true;
-            kontiki_pki::files::write(&self.dir.kubeconfig(), &text, is_secret)
+            kontiki_pki::files::write(&self.dir.kubeconfig(), &text, ReadableBy::Owner)
                 .map_err(|e| cluster::key_error("write the kubeconfig", e))?;
             self.credentials = Some(access);
             break;

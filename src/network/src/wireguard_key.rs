@@ -7,6 +7,7 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_host::{WireGuardPrivateKey, WireGuardPublicKey};
+use kontiki_pki::files::ReadableBy;
 
 fn decode(text: &str) -> Option<[u8; 32]> {
     STANDARD.decode(text.trim()).ok()?.try_into().ok()
@@ -41,8 +42,7 @@ fn create(path: &Path) -> io::Result<WireGuardPrivateKey> {
     File::open("/dev/urandom")?.read_exact(&mut random)?;
     let key = WireGuardPrivateKey::new(random);
     let text = STANDARD.encode(key.bytes()) + "\n";
-    let is_secret = true;
-    kontiki_pki::files::write(path, &text, is_secret).map_err(io::Error::other)?;
+    kontiki_pki::files::write(path, &text, ReadableBy::Owner).map_err(io::Error::other)?;
     Ok(key)
 }
 

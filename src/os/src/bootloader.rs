@@ -12,6 +12,7 @@ use std::time::Duration;
 use kontiki_machine::boot_entry::{
     BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, Slot, TRIAL_ENTRY, TRIAL_PREFIX,
 };
+use kontiki_pki::files::ReadableBy;
 use rustix::fs::{major, minor};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
@@ -174,9 +175,11 @@ impl BootEntries {
 
     /// Writes an entry atomically, for the case of a power failure.
     fn write(&self, file: &str, entry: &BootEntry) -> io::Result<()> {
-        let is_secret = false;
-        let written =
-            kontiki_pki::files::write(&self.entry_path(file), &entry.render(file), is_secret);
+        let written = kontiki_pki::files::write(
+            &self.entry_path(file),
+            &entry.render(file),
+            ReadableBy::Everyone,
+        );
         written.map_err(io::Error::other)
     }
 }

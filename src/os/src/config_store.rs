@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use kontiki_base::private_dir;
 use kontiki_machine::MachineConfig;
 use kontiki_pki::files as secrets;
+use kontiki_pki::files::ReadableBy;
 
 /// The directory of the stored configs. It holds nothing else.
 const DIRECTORY: &str = "/var/lib/machine-config";
@@ -42,8 +43,7 @@ impl ConfigStore {
             path: self.dir.display().to_string(),
             source,
         })?;
-        let is_secret = true;
-        secrets::write(path, text, is_secret)
+        secrets::write(path, text, ReadableBy::Owner)
     }
 
     /// Chooses between the source's config and a config that an administrator has applied: the applied config stays in use until the

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 
 use kontiki_host::Mac;
+use kontiki_pki::files::ReadableBy;
 
 /// This file is outside the node's state, so that a reset keeps the ID.
 const MACHINE_ID_FILE: &str = "/var/lib/machine-id";
@@ -43,8 +44,7 @@ fn machine_id(file: &Path) -> io::Result<String> {
         return Ok(text);
     }
     let text = format!("{:0MACHINE_ID_DIGITS$x}\n", rand::random::<u128>());
-    let is_secret = false;
-    kontiki_pki::files::write(file, &text, is_secret).map_err(io::Error::other)?;
+    kontiki_pki::files::write(file, &text, ReadableBy::Everyone).map_err(io::Error::other)?;
     Ok(text)
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use serde::{Deserialize, Serialize};
 
+use crate::files::ReadableBy;
 use crate::{Ca, Error, files};
 
 /// The version of the document.
@@ -42,7 +43,7 @@ impl std::fmt::Debug for ClusterKeys {
 /// A file, and the field that it stores.
 struct KeyFile {
     name: &'static str,
-    secret: bool,
+    readable_by: ReadableBy,
     field: fn(&mut ClusterKeys) -> &mut String,
 }
 
@@ -50,27 +51,27 @@ struct KeyFile {
 const KEY_FILES: [KeyFile; 5] = [
     KeyFile {
         name: "ca.key",
-        secret: true,
+        readable_by: ReadableBy::Owner,
         field: |k| &mut k.ca_key_pem,
     },
     KeyFile {
         name: "ca.crt",
-        secret: false,
+        readable_by: ReadableBy::Everyone,
         field: |k| &mut k.ca_cert_pem,
     },
     KeyFile {
         name: "peer-ca.key",
-        secret: true,
+        readable_by: ReadableBy::Owner,
         field: |k| &mut k.peer_ca_key_pem,
     },
     KeyFile {
         name: "peer-ca.crt",
-        secret: false,
+        readable_by: ReadableBy::Everyone,
         field: |k| &mut k.peer_ca_cert_pem,
     },
     KeyFile {
         name: "sa.key",
-        secret: true,
+        readable_by: ReadableBy::Owner,
         field: |k| &mut k.service_account_key_pem,
     },
 ];
@@ -128,7 +129,7 @@ impl ClusterKeys {
         files::write(
             &dir.join(JOURNAL_FILE),
             &format!("{}\n", self.to_json()),
-            true,
+            ReadableBy::Owner,
         )?;
         self.write_files(dir)
     }
@@ -233,7 +234,7 @@ impl ClusterKeys {
         for f in &KEY_FILES {
             let (path, text) = (dir.join(f.name), (f.field)(&mut keys));
             if files::read(&path)?.as_ref() != Some(text) {
-                files::write(&path, text, f.secret)?;
+                files::write(&path, text, f.readable_by)?;
             }
         }
         let remove = || {
@@ -326,7 +327,10 @@ mod tests {
             ClusterKeys::load_or_create(dir.path()).expect("there"),
             keys
         );
-        for f in KEY_FILES.iter().filter(|f| f.secret) {
+        for f in KEY_FILES
+            .iter()
+            .filter(|f| f.readable_by == ReadableBy::Owner)
+        {
             let mode = std::fs::metadata(dir.path().join(f.name)).expect("there");
             assert_eq!(mode.permissions().mode() & 0o777, 0o600, "{}", f.name);
         }

@@ -14,6 +14,7 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 use sha2::{Digest, Sha256};
 
+use crate::files::ReadableBy;
 use crate::{Error, files, tls};
 
 /// The name of the key file, which is in the same directory as the CA.
@@ -248,8 +249,7 @@ pub fn add_to_file(path: &Path, keys: &[EncryptionKey]) -> Result<bool, Error> {
     for key in &all {
         text += &format!("{FORMAT} {} {}\n", key.id, BASE64.encode(key.bytes));
     }
-    let is_secret = true;
-    files::write(path, &text, is_secret)?;
+    files::write(path, &text, ReadableBy::Owner)?;
     Ok(true)
 }
 

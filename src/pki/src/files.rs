@@ -21,17 +21,29 @@ pub fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
-/// Writes a file atomically. `secret` makes it readable only by its owner.
+/// Who can read a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadableBy {
+    /// Only its owner (mode 0600): for keys and other secrets.
+    Owner,
+    /// All users (mode 0644).
+    Everyone,
+}
+
+/// Writes a file atomically.
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn write(path: &Path, content: &str, secret: bool) -> Result<(), Error> {
+pub fn write(path: &Path, content: &str, readable_by: ReadableBy) -> Result<(), Error> {
     let temporary = path.with_extension("new");
     let result = (|| {
         if let Some(parent) = path.parent() {
             std::fs::create_dir_all(parent)?;
         }
-        let mode = if secret { 0o600 } else { 0o644 };
+        let mode = match readable_by {
+            ReadableBy::Owner => 0o600,
+            ReadableBy::Everyone => 0o644,
+        };
         // A crash may have left a temporary file that other users can read.
         match std::fs::remove_file(&temporary) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e),
@@ -65,7 +77,7 @@ mod tests {
         let (leftover, key) = (dir.path().join("ca.new"), dir.path().join("ca.key"));
         std::fs::write(&leftover, "half a certificate").expect("written");
         std::fs::set_permissions(&leftover, PermissionsExt::from_mode(0o644)).expect("set");
-        write(&key, "secret", true).expect("written");
+        write(&key, "secret", ReadableBy::Owner).expect("written");
         let mode = std::fs::metadata(&key).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert_eq!(read(&key).expect("read").as_deref(), Some("secret"));

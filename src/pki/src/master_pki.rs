@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::ca::{Ca, Identity, Profile, not_after_seconds};
+use crate::files::ReadableBy;
 use crate::{ClusterKeys, Error, files};
 
 /// A certificate is reissued when it is loaded and expires within this time.
@@ -105,10 +106,9 @@ impl Pki {
             }
         }
         let identity = ca.issue(profile)?;
-        // The last argument makes a file readable only by its owner.
-        files::write(&key_path, &identity.key_pem, true)?;
-        files::write(&cert_path, &identity.cert_pem, false)?;
-        files::write(&profile_path, &expected, false)?;
+        files::write(&key_path, &identity.key_pem, ReadableBy::Owner)?;
+        files::write(&cert_path, &identity.cert_pem, ReadableBy::Everyone)?;
+        files::write(&profile_path, &expected, ReadableBy::Everyone)?;
         Ok(identity)
     }
 }

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use kontiki_pki::files;
+use kontiki_pki::files::{self, ReadableBy};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterSettings;
@@ -100,8 +100,7 @@ impl MembershipRecord {
     /// The file cannot be written.
     pub(crate) fn write(&self, data_dir: &Path) -> Result<()> {
         let text = serde_json::to_string_pretty(self)?;
-        let is_secret = false;
-        files::write(&path(data_dir), &format!("{text}\n"), is_secret)?;
+        files::write(&path(data_dir), &format!("{text}\n"), ReadableBy::Everyone)?;
         Ok(())
     }
 

@@ -58,7 +58,7 @@ mod tests {
         };
         let loaded = || load(dir.path(), &api).cert_pem;
         let write = |name: &str, text: &str| {
-            files::write(&dir.path().join(name), text, true).expect("written");
+            files::write(&dir.path().join(name), text, files::ReadableBy::Owner).expect("written");
         };
         assert_eq!(loaded(), configured.cert_pem);
         let worker = NodeIdentity {

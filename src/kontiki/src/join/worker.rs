@@ -12,6 +12,7 @@ use kontiki_api::Reason;
 use kontiki_client::{Config as RemoteConfig, RestClient};
 use kontiki_join::certificate::{self, Purpose};
 use kontiki_join::preflight::{self, PreflightError};
+use kontiki_pki::files::ReadableBy;
 use kontiki_pki::{BootstrapToken, Identity, files};
 use kontiki_reconcile::{CallError, Client};
 
@@ -122,14 +123,14 @@ fn write(
     target: &JoinTarget,
     remote: &RestClient,
 ) -> Result<()> {
-    let write_file = |path: &Path, text: &str, is_secret| {
-        files::write(path, text, is_secret).context("the certificate cannot be saved")
+    let write_file = |path: &Path, text: &str, readable_by| {
+        files::write(path, text, readable_by).context("the certificate cannot be saved")
     };
-    write_file(&agent::ca_path(config), ca_pem, false)?;
+    write_file(&agent::ca_path(config), ca_pem, ReadableBy::Everyone)?;
     write_file(
         &agent::client_certificate_path(config),
         &identity.to_pem(),
-        true,
+        ReadableBy::Owner,
     )?;
     let stage = MembershipStage::Worker {
         node: config.node_name.clone(),

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use kontiki_machine::config::{ApiConfig, ClusterConfig, InitConfig, KeyPair};
 use kontiki_machine::{MachineConfig, Role};
+use kontiki_pki::files::ReadableBy;
 use kontiki_pki::{BootstrapToken, Ca, Identity, Lifetime, Profile, files, kubeconfig};
 use serde_json::{Value, json};
 
@@ -179,8 +180,7 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
     let mut out = String::new();
     for (name, purpose, text) in outputs {
         let path = args.output.join(name);
-        let is_secret = true;
-        files::write(&path, &text, is_secret)?;
+        files::write(&path, &text, ReadableBy::Owner)?;
         writeln!(out, "{}: {purpose}", path.display())?;
     }
     Ok(out)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow};
 use kontiki_cli::token::{self, Role, TokenSpec};
-use kontiki_pki::files;
+use kontiki_pki::files::{self, ReadableBy};
 use serde_json::Value;
 
 use super::init::TERRAFORM_VARIABLES_FILE;
@@ -50,8 +50,11 @@ pub(super) async fn run(args: &RenewArgs, out: &mut impl Write) -> Result<()> {
         };
         *secret = token::create_token(&remote, &spec).await?.text().into();
     }
-    let is_secret = true;
-    files::write(&args.filename, &format!("{variables:#}\n"), is_secret)?;
+    files::write(
+        &args.filename,
+        &format!("{variables:#}\n"),
+        ReadableBy::Owner,
+    )?;
     writeln!(
         out,
         "{file}: machines that `terraform apply` makes from now on can join for {}",
