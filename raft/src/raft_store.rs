@@ -26,7 +26,7 @@ use crate::limits::{HISTORY_PAGE_ROWS_MAX, LEADER_RETRY_INTERVAL};
 use crate::observers::{History, Observer, ObserverRegistration};
 use crate::platform::{self, RuntimeThread};
 use crate::storage::state::AppliedState;
-use crate::storage::{Db, DbError};
+use crate::storage::{Db, DbError, IfMissing};
 use crate::transaction;
 use crate::{
     Bootstrap, ChangePage, ClusterError, KeyValue, Leadership, MemberStatus, OpenError, Range,
@@ -69,11 +69,10 @@ impl RaftStore {
         RaftStore::open_with(config, Db::open, connector).await
     }
 
-    /// Opens the store with a custom database and transport, such as the simulation's. The second argument of `open_database` is whether
-    /// to create a missing database.
+    /// Opens the store with a custom database and transport, such as the simulation's.
     pub(crate) async fn open_with(
         config: StoreConfig,
-        open_database: impl FnOnce(&Path, bool) -> Result<Db, DbError> + Send + 'static,
+        open_database: impl FnOnce(&Path, IfMissing) -> Result<Db, DbError> + Send + 'static,
         connector: Box<dyn PeerConnector>,
     ) -> Result<RaftStore, OpenError> {
         config.validate()?;
@@ -163,13 +162,13 @@ struct OpenedFiles {
 impl OpenedFiles {
     fn open(
         config: StoreConfig,
-        open_database: impl FnOnce(&Path, bool) -> Result<Db, DbError>,
+        open_database: impl FnOnce(&Path, IfMissing) -> Result<Db, DbError>,
     ) -> Result<OpenedFiles, OpenError> {
         let cluster = config.cluster.as_deref();
         let data_dir = DataDir::open(&config.data_dir, cluster, &config.bootstrap)?;
         let path = data_dir.database_path();
         let corrupt = |error: io::Error| database_error(&path, error.to_string());
-        let db = open_database(&path, !data_dir.is_ready())
+        let db = open_database(&path, data_dir.if_database_missing())
             .map_err(|error| database_error(&path, error.to_string()))?;
         let identity = data_dir.owner().clone();
         let history_revisions_max = config.history_revisions_max;

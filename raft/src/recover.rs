@@ -38,7 +38,7 @@ use crate::consensus::transport::{
 use crate::datadir::DataDir;
 use crate::snapshot::SnapshotTransfers;
 use crate::storage::state::AppliedState;
-use crate::storage::{ColumnFamily, Db, RowIterator, keys};
+use crate::storage::{ColumnFamily, Db, IfMissing, RowIterator, keys};
 use crate::type_config::{Entry, LogId, Vote};
 use crate::{Bootstrap, Member, OpenError, PeerConfig, Revision, Role};
 
@@ -215,7 +215,7 @@ impl Recovery {
         node_id: u64,
         member: Member,
     ) -> Result<(), OpenError> {
-        let db = open_database(database, false)?;
+        let db = open_database(database, IfMissing::Fail)?;
         let vote: Option<Vote> = db
             .get_meta(keys::META_VOTE)
             .map_err(|error| corrupt_database_error(database, &error))?;

@@ -32,7 +32,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::Instant;
 
 use crate::platform::{self, SimulatedHost};
-use crate::storage::Db;
+use crate::storage::{Db, IfMissing};
 use crate::{OpenError, RaftStore, StoreConfig};
 
 pub use disk::{DiskBehavior, SimulatedDisk};
@@ -174,8 +174,9 @@ impl SimulatedMachine {
     /// The same as [`RaftStore::open`].
     pub async fn open_store(self: Arc<Self>, config: StoreConfig) -> Result<RaftStore, OpenError> {
         let machine = Arc::clone(&self);
-        let open_database =
-            move |path: &Path, create: bool| disk::open(machine, path, create).map(Db::simulated);
+        let open_database = move |path: &Path, if_missing: IfMissing| {
+            disk::open(machine, path, if_missing).map(Db::simulated)
+        };
         let connector = Box::new(network::Connector(self));
         RaftStore::open_with(config, open_database, connector).await
     }

@@ -33,7 +33,7 @@ use self::rocksdb::RocksDb as ActiveEngine;
 use self::simulated::AnyEngine as ActiveEngine;
 use crate::codec;
 
-pub(crate) use engine::{ColumnFamily, DbError, Engine, ReadView, RowIterator};
+pub(crate) use engine::{ColumnFamily, DbError, Engine, IfMissing, ReadView, RowIterator};
 #[cfg(feature = "simulation")]
 pub(crate) use simulated::SimulatedDatabase;
 #[cfg(feature = "simulation")]
@@ -51,8 +51,8 @@ pub(crate) struct Db {
 
 impl Db {
     /// Opens the database, or creates it. An existing one that lacks something is not repaired.
-    pub(crate) fn open(path: &Path, create: bool) -> Result<Db, DbError> {
-        ActiveEngine::open(path, create).map(Db::activate)
+    pub(crate) fn open(path: &Path, if_missing: IfMissing) -> Result<Db, DbError> {
+        ActiveEngine::open(path, if_missing).map(Db::activate)
     }
 
     fn activate(engine: ActiveEngine) -> Db {
@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     fn open(path: &Path) -> Arc<Db> {
-        Arc::new(Db::open(path, true).expect("it opens"))
+        Arc::new(Db::open(path, IfMissing::Create).expect("it opens"))
     }
 
     fn put(db: &Arc<Db>, key: &str, value: &str) {

@@ -22,7 +22,7 @@ use crate::codec;
 use crate::datadir::{DataDir, MemberIdentity};
 use crate::limits::APPLY_BATCH_BYTES_MAX;
 use crate::storage::state::{AppliedState, Progress};
-use crate::storage::{ColumnFamily, Db, WriteBatch, keys};
+use crate::storage::{ColumnFamily, Db, IfMissing, WriteBatch, keys};
 use crate::type_config::{LogId, StoredMembership, Vote};
 use crate::{Bootstrap, Member, OpenError, Revision};
 
@@ -131,7 +131,7 @@ fn build_data_dir<R: Read>(
 ) -> Result<Restored, RestoreError> {
     let mut dir = DataDir::open(staged, None, &Bootstrap::NewCluster)?;
     let path = dir.database_path();
-    let db = open_database(&path, true)?;
+    let db = open_database(&path, IfMissing::Create)?;
     let mut batch = db.batch();
     let summary = loop {
         match backup.next()? {

@@ -12,7 +12,7 @@ use crate::datadir::DataDir;
 use crate::platform::now_ms;
 use crate::record::Record;
 use crate::storage::state::AppliedState;
-use crate::storage::{ColumnFamily, Db, ReadView, RowIterator, keys};
+use crate::storage::{ColumnFamily, Db, IfMissing, ReadView, RowIterator, keys};
 use crate::type_config::{Entry, LogId};
 use crate::{Bootstrap, OpenError, RaftStore, StoreError};
 
@@ -102,7 +102,7 @@ impl StoppedStore {
                 path: data_dir.to_owned(),
             });
         }
-        let db = open_database(&dir.database_path(), false)?;
+        let db = open_database(&dir.database_path(), IfMissing::Fail)?;
         Ok(StoppedStore { dir, db })
     }
 
@@ -141,9 +141,9 @@ pub(crate) fn unapplied_entries(applied: &AppliedState, last: Option<LogId>) -> 
     next(last).saturating_sub(next(applied.last))
 }
 
-/// Opens the database. A missing one is created if `create` is true, and is an error otherwise.
-pub(crate) fn open_database(path: &Path, create: bool) -> Result<Arc<Db>, OpenError> {
-    Db::open(path, create)
+/// Opens the database.
+pub(crate) fn open_database(path: &Path, if_missing: IfMissing) -> Result<Arc<Db>, OpenError> {
+    Db::open(path, if_missing)
         .map(Arc::new)
         .map_err(|error| corrupt_database_error(path, &error))
 }

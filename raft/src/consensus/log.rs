@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use self::extents::Extents;
 pub(crate) use self::extents::Retention;
-use super::log_thread::{Completion, LogJob, LogOperation, LogThread};
+use super::log_thread::{Completion, LogJob, LogOperation, LogSync, LogThread};
 use super::store_core::StoreCore;
 use crate::codec;
 use crate::limits::{APPEND_BYTES_MAX, LOG_CACHE_BYTES_MAX, LOG_EXTENT_BYTES};
@@ -241,15 +241,15 @@ impl RaftLog {
         }
     }
 
-    /// Queues a write on the log thread and waits for its completion. If `durable` is true, that includes an fsync.
+    /// Queues a write on the log thread and waits for its completion.
     async fn write(
         &self,
-        durable: bool,
+        sync: LogSync,
         add: impl FnOnce(&mut WriteBatch) + Send + 'static,
     ) -> io::Result<()> {
         self.run_on_log_thread(LogOperation::Write {
             add: Box::new(add),
-            durable,
+            sync,
         })
         .await
     }
@@ -466,7 +466,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let row = codec::encode(vote);
-        self.write(true, move |batch| {
+        self.write(LogSync::Required, move |batch| {
             batch.put(ColumnFamily::Meta, keys::META_VOTE, row);
         })
         .await?;
@@ -510,7 +510,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
                         batch.put(ColumnFamily::Log, keys::log(index), row);
                     }
                 }),
-                durable: true,
+                sync: LogSync::Required,
             },
             completion: Completion::Appended {
                 callback,
@@ -528,7 +528,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             state.extents.truncate_after(last);
             state.last = last;
         }
-        self.write(true, move |batch| {
+        self.write(LogSync::Required, move |batch| {
             batch.delete_range(
                 ColumnFamily::Log,
                 keys::log(first_removed),
@@ -546,7 +546,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         fail::fail_point!("purge-before-write");
         self.0.index.lock().set_purged(upto);
         // If a crash loses this write, the entries are purged again later.
-        self.write(false, move |batch| {
+        self.write(LogSync::NotRequired, move |batch| {
             batch.delete_range(ColumnFamily::Log, keys::log(0), keys::log(upto.index + 1));
             batch.put(ColumnFamily::Meta, keys::META_PURGED, codec::encode(&upto));
         })

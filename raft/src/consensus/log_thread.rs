@@ -56,13 +56,17 @@ pub(super) type AddWrite = Box<dyn FnOnce(&mut WriteBatch) + Send>;
 /// Work that runs between two batches.
 pub(super) type ExclusiveWork = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
+/// Whether a write completes only after an fsync.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LogSync {
+    Required,
+    /// Losing the write in a crash is harmless, because it is repeated.
+    NotRequired,
+}
+
 pub(super) enum LogOperation {
     /// A write. Consecutive writes share a batch.
-    Write {
-        add: AddWrite,
-        /// False if losing the write in a crash is harmless, because it is repeated.
-        durable: bool,
-    },
+    Write { add: AddWrite, sync: LogSync },
     /// Work that runs after all earlier writes and before all later ones. If it fails, the thread
     /// stops writing, because it is then unknown which database is active.
     Exclusive(ExclusiveWork),
@@ -150,9 +154,9 @@ impl LogWriter {
         }) = jobs.pop_front()
         {
             match work {
-                LogOperation::Write { add, durable } => {
+                LogOperation::Write { add, sync } => {
                     add(&mut group.batch);
-                    group.durable |= durable;
+                    group.durable |= sync == LogSync::Required;
                     group.completions.push(completion);
                 }
                 LogOperation::Exclusive(work) if group.completions.is_empty() => {

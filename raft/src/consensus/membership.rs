@@ -117,7 +117,7 @@ impl MembershipController {
                 }
                 changes.push(ChangeMembers::AddNodes(BTreeMap::from([(id, member)])));
                 for change in changes {
-                    if let Err(response) = self.commit_change(raft, change, true).await {
+                    if let Err(response) = self.commit_change(raft, change).await {
                         return response;
                     }
                 }
@@ -145,7 +145,7 @@ impl MembershipController {
         // The entry that changes the address must be replicated to the new address.
         self.core.addresses.set(id, &member.address);
         let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, member)]));
-        match self.commit_change(raft, moved, true).await {
+        match self.commit_change(raft, moved).await {
             Ok(()) => PeerResponse::Done,
             Err(response) => response,
         }
@@ -184,7 +184,7 @@ impl MembershipController {
             return response;
         }
         let removed = ChangeMembers::RemoveNodes(BTreeSet::from([id]));
-        match self.commit_change(raft, removed, true).await {
+        match self.commit_change(raft, removed).await {
             Ok(()) => PeerResponse::Done,
             Err(response) => response,
         }
@@ -244,7 +244,7 @@ impl MembershipController {
         if let Some(target) = joint {
             // An earlier leader was lost during a change.
             let finish = ChangeMembers::ReplaceAllVoters(target);
-            if let Err(response) = self.commit_change(raft, finish, true).await {
+            if let Err(response) = self.commit_change(raft, finish).await {
                 tracing::debug!(?response, "finishing a change of the membership");
             }
             return;
@@ -272,7 +272,7 @@ impl MembershipController {
                     member = format!("{id:016x}"),
                     "a master has been replaced: removing the old one"
                 );
-                self.commit_change(raft, ChangeMembers::RemoveNodes(BTreeSet::from([id])), true)
+                self.commit_change(raft, ChangeMembers::RemoveNodes(BTreeSet::from([id])))
                     .await
             }
         };
@@ -296,18 +296,18 @@ impl MembershipController {
         }
         // With other voters, reads need confirmation by a quorum.
         self.set_sole_voter(false);
-        self.commit_change(raft, ChangeMembers::ReplaceAllVoters(voters), true)
+        self.commit_change(raft, ChangeMembers::ReplaceAllVoters(voters))
             .await
     }
 
-    /// Proposes a change and waits for its commit. With `retain`, a member that loses its vote stays as a learner.
+    /// Proposes a change and waits for its commit. A member that loses its vote stays as a learner.
     async fn commit_change(
         &self,
         raft: &Raft,
         change: ChangeMembers<u64, Member>,
-        retain: bool,
     ) -> Result<(), PeerResponse> {
-        let changed = raft.change_membership(change, retain);
+        let retain_as_learner = true;
+        let changed = raft.change_membership(change, retain_as_learner);
         match tokio::time::timeout(MEMBER_CHANGE_TIMEOUT, changed).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(change_error(&error)),

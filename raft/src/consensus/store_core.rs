@@ -126,8 +126,10 @@ impl StoreHealth {
 impl StoreCore {
     /// The core of an empty store in a temporary directory, which has to be dropped after it.
     pub(crate) fn temporary() -> (tempfile::TempDir, Arc<StoreCore>) {
+        use crate::storage::IfMissing;
+
         let directory = tempfile::tempdir().unwrap();
-        let db = Db::open(&directory.path().join("db"), true).unwrap();
+        let db = Db::open(&directory.path().join("db"), IfMissing::Create).unwrap();
         let identity = MemberIdentity {
             cluster: "c".to_owned(),
             node_id: 1,

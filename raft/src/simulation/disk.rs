@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{Crash, SimulatedMachine, Simulation, event};
-use crate::storage::{DbError, SimulatedDatabase, TableContents, TableWrite, Tables};
+use crate::storage::{DbError, IfMissing, SimulatedDatabase, TableContents, TableWrite, Tables};
 use crate::{codec, datadir};
 
 /// The real file with the id of the database in a directory.
@@ -167,9 +167,9 @@ struct OpenDatabase {
 pub(super) fn open(
     machine: Arc<SimulatedMachine>,
     path: &Path,
-    create: bool,
+    if_missing: IfMissing,
 ) -> Result<Box<dyn SimulatedDatabase>, DbError> {
-    let files = find_or_create_database(&machine, path, create)?;
+    let files = find_or_create_database(&machine, path, if_missing)?;
     let open_generation = {
         let mut files = files.lock();
         files.open_generation += 1;
@@ -239,7 +239,7 @@ impl SimulatedDatabase for OpenDatabase {
     }
 
     fn open_on_same_disk(&self, path: &Path) -> Result<Box<dyn SimulatedDatabase>, DbError> {
-        open(Arc::clone(&self.machine), path, false)
+        open(Arc::clone(&self.machine), path, IfMissing::Fail)
     }
 
     fn on_activated(&self) {
@@ -265,7 +265,7 @@ impl Drop for OpenDatabase {
 fn find_or_create_database(
     machine: &SimulatedMachine,
     path: &Path,
-    create: bool,
+    if_missing: IfMissing,
 ) -> Result<Arc<Mutex<DatabaseFiles>>, DbError> {
     let mut databases = machine.disk.databases.lock();
     let id_path = path.join(ID_FILE);
@@ -281,7 +281,7 @@ fn find_or_create_database(
                 .map_err(|error| DbError::new(format!("a damaged checkpoint: {error}")))?;
             Tables::from(contents)
         }
-        Err(_) if create => Tables::default(),
+        Err(_) if if_missing == IfMissing::Create => Tables::default(),
         Err(error) => return Err(file_error(error)),
     };
     let id = databases.last_key_value().map_or(1, |(id, _)| id + 1);

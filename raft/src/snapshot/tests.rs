@@ -112,7 +112,7 @@ impl Observer for RecordingObserver {
 impl TestMember {
     fn open(path: &Path) -> TestMember {
         let mut data_dir = DataDir::open(path, Some("c"), &crate::Bootstrap::NewCluster).unwrap();
-        let db = Db::open(&data_dir.database_path(), !data_dir.is_ready()).unwrap();
+        let db = Db::open(&data_dir.database_path(), data_dir.if_database_missing()).unwrap();
         data_dir.set_ready().unwrap();
         let identity = data_dir.owner().clone();
         let (core, applied) = StoreCore::new(identity, db, path, 1_000_000).unwrap();

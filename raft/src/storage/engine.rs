@@ -6,6 +6,13 @@ use std::path::Path;
 
 use thiserror::Error;
 
+/// What opening does if the database does not exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfMissing {
+    Create,
+    Fail,
+}
+
 /// A set of rows, ordered by their keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum ColumnFamily {
@@ -64,7 +71,7 @@ pub(crate) trait Engine: Sized + Send + Sync + 'static {
         Self: 'a;
 
     /// Opens the database in a directory, or creates it. An existing one that lacks something is not repaired.
-    fn open(path: &Path, create: bool) -> Result<Self, DbError>;
+    fn open(path: &Path, if_missing: IfMissing) -> Result<Self, DbError>;
 
     /// Opens another database on the same disk.
     fn open_on_same_disk(&self, path: &Path) -> Result<Self, DbError>;

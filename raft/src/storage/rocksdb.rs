@@ -9,7 +9,7 @@ use rocksdb::{
     DBRecoveryMode, InfoLogger, LogLevel, Options, ReadOptions, Snapshot, WriteBatch,
 };
 
-use super::engine::{ColumnFamily, DbError, Engine, ReadView, RowIterator};
+use super::engine::{ColumnFamily, DbError, Engine, IfMissing, ReadView, RowIterator};
 use crate::datadir;
 
 /// Memory for blocks read from files, shared by all column families.
@@ -74,9 +74,10 @@ impl Engine for RocksDb {
     type Rows<'a> = RocksRows<'a>;
     type View<'a> = RocksView<'a>;
 
-    fn open(path: &Path, create: bool) -> Result<RocksDb, DbError> {
+    fn open(path: &Path, if_missing: IfMissing) -> Result<RocksDb, DbError> {
         let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
         let mut options = Options::default();
+        let create = if_missing == IfMissing::Create;
         options.create_if_missing(create);
         options.create_missing_column_families(create);
         // A crash leaves a torn tail. Damage anywhere else is refused, not skipped: skipping would silently lose
@@ -118,7 +119,7 @@ impl Engine for RocksDb {
     }
 
     fn open_on_same_disk(&self, path: &Path) -> Result<RocksDb, DbError> {
-        RocksDb::open(path, false)
+        RocksDb::open(path, IfMissing::Fail)
     }
 
     fn set_removed_on_close(&self, removed: bool) {

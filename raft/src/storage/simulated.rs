@@ -6,7 +6,7 @@ use std::path::Path;
 use futures::future::BoxFuture;
 
 use super::Db;
-use super::engine::{ColumnFamily, DbError, Engine, ReadView, RowIterator};
+use super::engine::{ColumnFamily, DbError, Engine, IfMissing, ReadView, RowIterator};
 use super::rocksdb::{RocksDb, RocksRows, RocksView};
 use super::tables::{TableRows, TableWrite, Tables};
 
@@ -89,8 +89,8 @@ impl Engine for AnyEngine {
     type Rows<'a> = AnyRows<'a>;
     type View<'a> = AnyView<'a>;
 
-    fn open(path: &Path, create: bool) -> Result<AnyEngine, DbError> {
-        RocksDb::open(path, create).map(AnyEngine::Rocks)
+    fn open(path: &Path, if_missing: IfMissing) -> Result<AnyEngine, DbError> {
+        RocksDb::open(path, if_missing).map(AnyEngine::Rocks)
     }
 
     fn open_on_same_disk(&self, path: &Path) -> Result<AnyEngine, DbError> {
