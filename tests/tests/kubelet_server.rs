@@ -287,7 +287,7 @@ impl Drop for KubeletServerFixture {
     fn drop(&mut self) {
         self.executor.block_on(async {
             self.tasks.stop().await;
-            teardown::remove_all(&self.containerd, false).await;
+            teardown::remove_all(&self.containerd, teardown::ImageCleanup::Remove).await;
         });
         let groups = KernelCgroups::default();
         // Killed processes leave their control group after a moment.

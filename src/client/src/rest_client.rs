@@ -256,13 +256,16 @@ impl RestClient {
         content_type: &'static str,
         body: Bytes,
     ) -> Result<RawResponse, CallError> {
-        let maybe_done = method != http::Method::GET;
+        let effect = if method == http::Method::GET {
+            RequestEffect::Unchanged
+        } else {
+            RequestEffect::MaybeChanged
+        };
         let response = self
             .send(method, path, content_type, body, CALL_TIMEOUT)
             .await?;
         let (status, time) = (response.status(), date_header(&response));
-        let body =
-            RestClient::read_body(response, LIST_BYTES_MAX, CALL_TIMEOUT, maybe_done).await?;
+        let body = RestClient::read_body(response, LIST_BYTES_MAX, CALL_TIMEOUT, effect).await?;
         Ok(RawResponse {
             status,
             server_time: time,
@@ -282,7 +285,13 @@ impl RestClient {
             .send(http::Method::GET, path, "", Bytes::new(), CALL_TIMEOUT)
             .await?;
         if !response.status().is_success() {
-            let error = RestClient::read_body(response, CALL_BYTES_MAX, CALL_TIMEOUT, false).await;
+            let error = RestClient::read_body(
+                response,
+                CALL_BYTES_MAX,
+                CALL_TIMEOUT,
+                RequestEffect::Unchanged,
+            )
+            .await;
             return Err(error.err().unwrap_or_else(|| CallError::Unavailable {
                 reason: "the response is neither a success nor an API error".to_owned(),
                 maybe_executed: false,
@@ -448,7 +457,7 @@ impl RestClient {
         response: http::Response<Incoming>,
         bytes_max: usize,
         timeout: Duration,
-        maybe_done: bool,
+        effect: RequestEffect,
     ) -> Result<Bytes, CallError> {
         let status = response.status();
         let collected = tokio::time::timeout(
@@ -458,7 +467,7 @@ impl RestClient {
         .await;
         let unavailable = |reason: String| CallError::Unavailable {
             reason,
-            maybe_executed: maybe_done,
+            maybe_executed: effect == RequestEffect::MaybeChanged,
         };
         let body = match collected {
             Ok(Ok(body)) => body.to_bytes(),
@@ -483,6 +492,13 @@ impl RestClient {
             &body,
         )))
     }
+}
+
+/// What a request has done to the server's state if its response is incomplete.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RequestEffect {
+    Unchanged,
+    MaybeChanged,
 }
 
 impl ClientState {
@@ -602,11 +618,15 @@ fn chain(e: &(dyn Error + 'static)) -> String {
 impl Api for RestClient {
     async fn call(&self, request: Request) -> Result<Bytes, CallError> {
         let (method, path, content_type) = request::to_http_parts(&request);
-        let maybe_done = request.verb != Verb::Get;
+        let effect = if request.verb == Verb::Get {
+            RequestEffect::Unchanged
+        } else {
+            RequestEffect::MaybeChanged
+        };
         let response = self
             .send(method, &path, content_type, request.body, CALL_TIMEOUT)
             .await?;
-        RestClient::read_body(response, CALL_BYTES_MAX, CALL_TIMEOUT, maybe_done).await
+        RestClient::read_body(response, CALL_BYTES_MAX, CALL_TIMEOUT, effect).await
     }
 
     async fn list(
@@ -619,7 +639,13 @@ impl Api for RestClient {
             .send(http::Method::GET, &path, "", Bytes::new(), LIST_TIMEOUT)
             .await?;
         response::parse_list_page(
-            &RestClient::read_body(response, LIST_BYTES_MAX, LIST_TIMEOUT, false).await?,
+            &RestClient::read_body(
+                response,
+                LIST_BYTES_MAX,
+                LIST_TIMEOUT,
+                RequestEffect::Unchanged,
+            )
+            .await?,
         )
     }
 
@@ -640,16 +666,19 @@ impl Api for RestClient {
             )
             .await?;
         if !response.status().is_success() {
-            return Err(
-                RestClient::read_body(response, CALL_BYTES_MAX, CALL_TIMEOUT, false)
-                    .await
-                    .err()
-                    .unwrap_or_else(|| {
-                        CallError::Malformed(
-                            "the response is neither a watch stream nor an API error".into(),
-                        )
-                    }),
-            );
+            return Err(RestClient::read_body(
+                response,
+                CALL_BYTES_MAX,
+                CALL_TIMEOUT,
+                RequestEffect::Unchanged,
+            )
+            .await
+            .err()
+            .unwrap_or_else(|| {
+                CallError::Malformed(
+                    "the response is neither a watch stream nor an API error".into(),
+                )
+            }));
         }
         // The master that serves the watch. It is marked as failed if the watch fails.
         let master = self.state.masters.ordered()[0].clone();

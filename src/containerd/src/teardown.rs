@@ -25,9 +25,18 @@ struct ProcEntry {
     same_mount_namespace: bool,
 }
 
-/// Stops containerd and its containers, and removes its mounts and directories (the images too, unless `keep_images`). Processes
+/// What a teardown does with containerd's images.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImageCleanup {
+    /// They stay for the next start.
+    Keep,
+    /// They are removed with containerd's root directory.
+    Remove,
+}
+
+/// Stops containerd and its containers, and removes its mounts and directories. Processes
 /// and files of other containerds are not touched. Calls without anything to remove succeed.
-pub async fn remove_all(config: &ContainerdConfig, keep_images: bool) {
+pub async fn remove_all(config: &ContainerdConfig, images: ImageCleanup) {
     if config.is_externally_managed {
         return;
     }
@@ -67,7 +76,7 @@ pub async fn remove_all(config: &ContainerdConfig, keep_images: bool) {
         // The file may not exist.
         let _ = fs::remove_file(file);
     }
-    if !keep_images {
+    if images == ImageCleanup::Remove {
         remove_directory(&config.root_dir);
     }
 }

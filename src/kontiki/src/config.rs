@@ -16,6 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use kontiki_api::names;
+use kontiki_api::taints::Taint;
 use kontiki_apiserver::TokenIssuer;
 use kontiki_base::{DualStack, IpFamily, ip};
 use kontiki_cli::duration;
@@ -99,8 +100,7 @@ pub(crate) struct Config {
     /// The subnets of the node's addresses.
     pub(crate) node_networks: Vec<IpNet>,
     pub(crate) node_labels: Vec<(String, String)>,
-    /// The node's taints, as key, value and effect.
-    pub(crate) node_taints: Vec<(String, String, String)>,
+    pub(crate) node_taints: Vec<Taint>,
     pub(crate) kubelet_port: u16,
     pub(crate) max_pods: u32,
     pub(crate) resources: NodeResources,
@@ -506,7 +506,9 @@ mod tests {
         .expect("valid");
         let to_strings = |t: &[&str]| t.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
         assert_eq!(resolved.node_labels[1], ("c/d".to_owned(), String::new()));
-        let (key, value, effect) = resolved.node_taints[1].clone();
+        let Taint {
+            key, value, effect, ..
+        } = resolved.node_taints[1].clone();
         assert_eq!(
             [key, value, effect].to_vec(),
             to_strings(&["c", "", "NoExecute"])

@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Result, bail};
 use kontiki_base::Tasks;
 use kontiki_containerd::Containerd;
+use kontiki_containerd::teardown::ImageCleanup;
 use kontiki_gateway::GatewayProxy;
 use kontiki_host::HostNetwork;
 use kontiki_host::cgroups::KernelCgroups;
@@ -108,7 +109,11 @@ async fn remove_from_kernel(config: &Config, keep: KeptFiles) -> Vec<String> {
         supervision.stop().await;
         check("pods", stopped);
     }
-    kontiki_containerd::teardown::remove_all(&runtime, keep == KeptFiles::State).await;
+    let images = match keep {
+        KeptFiles::State => ImageCleanup::Keep,
+        KeptFiles::Nothing => ImageCleanup::Remove,
+    };
+    kontiki_containerd::teardown::remove_all(&runtime, images).await;
     let cgroups = KernelCgroups::default();
     let removed = kontiki_kubelet::teardown::remove_cgroups(&cgroups, &config.cgroup_root).await;
     check("the control groups of pods", removed.map_err(Into::into));

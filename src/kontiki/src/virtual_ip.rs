@@ -138,12 +138,16 @@ impl VirtualIp {
                 return Claim::None;
             }
             Step::Probe => self.probe().await.map(|owner| claim.after_probe(owner)),
-            Step::Acquire => self.renew(true).await.map(|()| {
+            Step::Acquire => self.renew_and_announce().await.map(|()| {
                 self.held_gauge.set(1);
                 tracing::info!(address = %self.address, "this master has the virtual IP");
                 Claim::Held { renewals: 0 }
             }),
-            Step::Renew { announce } => self.renew(announce).await.map(|()| claim.after_renewal()),
+            Step::Renew { announce: true } => self
+                .renew_and_announce()
+                .await
+                .map(|()| claim.after_renewal()),
+            Step::Renew { announce: false } => self.renew().await.map(|_| claim.after_renewal()),
             Step::CheckDuplicate => self.probe().await.map(|owner| {
                 if let Some(owner) = owner {
                     self.report_conflict(owner);
@@ -201,17 +205,20 @@ impl VirtualIp {
         answer.context("cannot probe for a duplicate address")
     }
 
-    /// Adds the address, or renews its lifetime.
-    async fn renew(&self, announce: bool) -> Result<()> {
+    /// Adds the address, or renews its lifetime. Returns the link that has it.
+    async fn renew(&self) -> Result<Link> {
         let link = self.link().await?;
         let links = &self.host.links;
         links
             .ensure_temporary_address(&link.name, self.address, LIFETIME)
             .await?;
-        if announce {
-            let announced = self.host.neighbours.announce(&link, self.address);
-            announced.context("the address cannot be announced to the neighbours")?;
-        }
+        Ok(link)
+    }
+
+    async fn renew_and_announce(&self) -> Result<()> {
+        let link = self.renew().await?;
+        let announced = self.host.neighbours.announce(&link, self.address);
+        announced.context("the address cannot be announced to the neighbours")?;
         Ok(())
     }
 

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_api::taints::Taint;
+
 use crate::network_admission::NetworkAdmission;
 
 mod eviction;
@@ -50,8 +52,8 @@ pub struct Config {
     pub node_labels: Vec<(String, String)>,
     /// Annotations with which the node is registered.
     pub node_annotations: Vec<(String, String)>,
-    /// Taints with which the node is registered: key, value, effect.
-    pub node_taints: Vec<(String, String, String)>,
+    /// Taints with which the node is registered.
+    pub node_taints: Vec<Taint>,
     /// The directory of the pods' volumes and other files.
     pub root_dir: PathBuf,
     /// The directory with the manifests of static pods, or a single manifest.

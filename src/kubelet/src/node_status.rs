@@ -402,7 +402,7 @@ async fn report(
             let taints: Vec<Value> = config
                 .node_taints
                 .iter()
-                .map(|(key, value, effect)| json!({"key": key, "value": value, "effect": effect}))
+                .map(|t| json!({"key": t.key, "value": t.value, "effect": t.effect}))
                 .collect();
             let annotations: BTreeMap<&String, &String> = config
                 .node_annotations

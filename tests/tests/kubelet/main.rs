@@ -178,7 +178,7 @@ impl Drop for KubeletFixture {
     fn drop(&mut self) {
         self.executor.block_on(async {
             self.containerd_tasks.stop().await;
-            teardown::remove_all(&self.containerd_config, false).await;
+            teardown::remove_all(&self.containerd_config, teardown::ImageCleanup::Remove).await;
         });
         let groups = KernelCgroups::default();
         // Killed processes leave their control group after a moment.

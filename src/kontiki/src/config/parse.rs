@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use kontiki_api::names;
+use kontiki_api::taints::Taint;
 use kontiki_base::{DualStack, HasIpFamily, ip};
 use kontiki_gateway::proxy::TrustedProxies;
 use kontiki_proxy::BgpConfig;
@@ -27,8 +28,8 @@ pub(super) fn label(text: &str) -> Option<(String, String)> {
     is_valid.then(|| (key.to_owned(), value.to_owned()))
 }
 
-/// A taint, `KEY=VALUE:EFFECT` or `KEY:EFFECT`, as key, value and effect.
-pub(super) fn taint(text: &str) -> Option<(String, String, String)> {
+/// A taint, `KEY=VALUE:EFFECT` or `KEY:EFFECT`.
+pub(super) fn taint(text: &str) -> Option<Taint> {
     let (pair, effect) = text.rsplit_once(':')?;
     let (key, value) = if pair.contains('=') {
         label(pair)?
@@ -36,7 +37,12 @@ pub(super) fn taint(text: &str) -> Option<(String, String, String)> {
         label(&format!("{pair}="))?
     };
     let is_known = ["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect);
-    is_known.then(|| (key, value, effect.to_owned()))
+    is_known.then(|| Taint {
+        key,
+        value,
+        effect: effect.to_owned(),
+        time_added: None,
+    })
 }
 
 /// The address pools of load balancers, which must be of the cluster's families, and not overlap with its ranges.

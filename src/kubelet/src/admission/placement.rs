@@ -37,12 +37,6 @@ impl View for NodePlacement {
 impl NodePlacement {
     /// The Node as the kubelet would register it.
     pub(crate) fn initial(config: &Config, machine: &MachineInfo) -> NodePlacement {
-        let taints = config.node_taints.iter().map(|(key, value, effect)| Taint {
-            key: key.clone(),
-            value: value.clone(),
-            effect: effect.clone(),
-            time_added: None,
-        });
         NodePlacement {
             metadata: ObjectMeta {
                 name: config.node_name.clone(),
@@ -50,7 +44,7 @@ impl NodePlacement {
                 ..ObjectMeta::default()
             },
             spec: NodeTaints {
-                taints: taints.collect(),
+                taints: config.node_taints.clone(),
             },
         }
     }
