@@ -52,6 +52,13 @@ pub(crate) fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
+/// What a master does if it starts with an empty disk.
+#[derive(Clone, Copy)]
+pub(crate) enum FirstStart {
+    CreateCluster,
+    Join,
+}
+
 /// A master.
 pub(crate) struct SimulatedMaster {
     pub(crate) machine: Arc<SimulatedMachine>,
@@ -197,8 +204,8 @@ impl SimulatedCluster {
         Some(master)
     }
 
-    /// Starts a master. On its first start it creates the cluster (`bootstrap`) or joins it.
-    pub(crate) fn start(self: &Arc<Self>, master: &Arc<SimulatedMaster>, bootstrap: bool) {
+    /// Starts a master.
+    pub(crate) fn start(self: &Arc<Self>, master: &Arc<SimulatedMaster>, first_start: FirstStart) {
         let stopped = {
             let mut state = master.state.lock();
             if state.started || state.is_removed {
@@ -213,7 +220,7 @@ impl SimulatedCluster {
         // The task ends when the store is open or the machine stops.
         drop(tokio::spawn(async move {
             let opened = stopped
-                .run_until_cancelled(cluster.open(&master, bootstrap))
+                .run_until_cancelled(cluster.open(&master, first_start))
                 .await;
             let Some(store) = opened.flatten() else {
                 return;
@@ -226,14 +233,18 @@ impl SimulatedCluster {
         }));
     }
 
-    async fn open(&self, master: &SimulatedMaster, bootstrap: bool) -> Option<Arc<RaftStore>> {
+    async fn open(
+        &self,
+        master: &SimulatedMaster,
+        first_start: FirstStart,
+    ) -> Option<Arc<RaftStore>> {
         loop {
             // The seeds are the addresses through which a master joins (not random seeds). Some of them may belong to removed masters, or
             // may not exist.
             let seeds = (1..=MASTERS_MAX)
                 .map(master_name)
                 .filter(|seed| seed != master.name());
-            let config = config(&master.machine, bootstrap, seeds.collect());
+            let config = config(&master.machine, first_start, seeds.collect());
             let opening = master
                 .machine
                 .spawn(Arc::clone(&master.machine).open_store(config));
@@ -324,12 +335,11 @@ fn master_name(number: usize) -> String {
     format!("m{number}")
 }
 
-fn config(machine: &SimulatedMachine, bootstrap: bool, seeds: Vec<String>) -> StoreConfig {
+fn config(machine: &SimulatedMachine, first_start: FirstStart, seeds: Vec<String>) -> StoreConfig {
     StoreConfig {
-        bootstrap: if bootstrap {
-            Bootstrap::NewCluster
-        } else {
-            Bootstrap::Join(seeds)
+        bootstrap: match first_start {
+            FirstStart::CreateCluster => Bootstrap::NewCluster,
+            FirstStart::Join => Bootstrap::Join(seeds),
         },
         member: Member {
             name: machine.name().to_owned(),

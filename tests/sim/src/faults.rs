@@ -10,7 +10,7 @@ use kontiki_raft::{ClusterError, Revision, Role, Store};
 use tokio::task::JoinSet;
 
 use crate::clients::await_response;
-use crate::cluster::{SimulatedCluster, SimulatedMaster, increment};
+use crate::cluster::{FirstStart, SimulatedCluster, SimulatedMaster, increment};
 use crate::scenario::{Fault, Target};
 
 /// The time between two attempts to remove a member.
@@ -41,7 +41,7 @@ pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &m
             for (master, times) in cluster.members().into_iter().zip(1..) {
                 cluster.crash(&master, Crash::PowerLoss);
                 spawn_after(cluster, pending, *downtime * times / 2, move |cluster| {
-                    cluster.start(&master, false);
+                    cluster.start(&master, FirstStart::Join);
                 });
             }
         }
@@ -54,7 +54,7 @@ pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &m
                 let cluster = Arc::clone(cluster);
                 pending.spawn(async move {
                     cluster.stop(&master).await;
-                    cluster.start(&master, false);
+                    cluster.start(&master, FirstStart::Join);
                 });
             }
         }
@@ -119,7 +119,7 @@ pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &m
                 spawn_after(cluster, pending, *time, move |cluster| {
                     cluster.crash(&master, Crash::ProcessKill);
                     master.machine.disk().set_behavior(DiskBehavior::default());
-                    cluster.start(&master, false);
+                    cluster.start(&master, FirstStart::Join);
                 });
             }
         }
@@ -131,7 +131,7 @@ pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &m
         Fault::Join => {
             if let Some(master) = cluster.add_master() {
                 increment(&cluster.counts.joined);
-                cluster.start(&master, false);
+                cluster.start(&master, FirstStart::Join);
             }
         }
         Fault::Remove(target) => {
@@ -160,7 +160,7 @@ fn crash(
     if let Some(master) = cluster.choose(target) {
         cluster.crash(&master, crash);
         spawn_after(cluster, pending, downtime, move |cluster| {
-            cluster.start(&master, false);
+            cluster.start(&master, FirstStart::Join);
         });
     }
 }
@@ -203,9 +203,9 @@ async fn crash_voter(cluster: &Arc<SimulatedCluster>, after: Duration, downtime:
             cluster.simulation.network().cut(other, one);
         });
         tokio::time::sleep(downtime).await;
-        cluster.start(&voter, false);
+        cluster.start(&voter, FirstStart::Join);
     }
-    cluster.start(&leader, false);
+    cluster.start(&leader, FirstStart::Join);
 }
 
 fn spawn_after(
@@ -257,20 +257,22 @@ async fn remove(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>) 
     if cluster.members().len() < 2 || !cluster.begin_membership_change() {
         return;
     }
-    match remove_member(cluster, id, master.name(), false).await {
-        Some(true) => {
+    match remove_member(cluster, id, master.name(), OnRefusal::GiveUp).await {
+        RemovalOutcome::Removed => {
             increment(&cluster.counts.removed);
             cluster.trace(master.name(), &"is removed");
             cluster.stop_permanently(master);
             // If the master was still joining, a delayed request may have added it again.
             tokio::time::sleep(LATE_JOIN_DELAY_MAX).await;
-            if remove_member(cluster, id, master.name(), true).await == Some(true) {
+            if remove_member(cluster, id, master.name(), OnRefusal::Retry).await
+                == RemovalOutcome::Removed
+            {
                 cluster.end_membership_change();
             }
         }
-        Some(false) => cluster.end_membership_change(),
+        RemovalOutcome::Refused => cluster.end_membership_change(),
         // The removal may still happen, so no other member may be removed in this run.
-        None => {}
+        RemovalOutcome::Unknown => {}
     }
 }
 
@@ -297,8 +299,9 @@ async fn replace(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>)
         return;
     }
     cluster.replace_disk(master);
-    if remove_member(cluster, id, master.name(), true).await == Some(true) {
-        cluster.start(master, false);
+    if remove_member(cluster, id, master.name(), OnRefusal::Retry).await == RemovalOutcome::Removed
+    {
+        cluster.start(master, FirstStart::Join);
         cluster.end_membership_change();
     } else {
         cluster.invariants.fail(format!(
@@ -308,26 +311,40 @@ async fn replace(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>)
     }
 }
 
-/// Requests the removal of a member, trying one master after another. Returns `Some(false)` if it
-/// was refused, `None` if the outcome is unknown. With `retry_refusals`, refused requests are
-/// repeated.
+/// What follows a refused request to remove a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnRefusal {
+    Retry,
+    GiveUp,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RemovalOutcome {
+    Removed,
+    Refused,
+    Unknown,
+}
+
+/// Requests the removal of a member, trying one master after another.
 async fn remove_member(
     cluster: &Arc<SimulatedCluster>,
     id: u64,
     name: &str,
-    retry_refusals: bool,
-) -> Option<bool> {
+    on_refusal: OnRefusal,
+) -> RemovalOutcome {
     let mut unknown = false;
     for number in 0..ATTEMPTS_MAX {
         if let Some(running) = cluster.choose_running(Target::Any(number))
             && running.name() != name
         {
             match await_response(&running, running.store.remove_member(id)).await {
-                Some(Ok(()) | Err(ClusterError::NotFound { .. })) => return Some(true),
+                Some(Ok(()) | Err(ClusterError::NotFound { .. })) => {
+                    return RemovalOutcome::Removed;
+                }
                 Some(Err(ClusterError::Refused { reason })) => {
                     cluster.trace(name, &("is not removed", &reason));
-                    if !unknown && !retry_refusals {
-                        return Some(false);
+                    if !unknown && on_refusal == OnRefusal::GiveUp {
+                        return RemovalOutcome::Refused;
                     }
                 }
                 Some(Err(ClusterError::Store(error))) => {
@@ -339,7 +356,7 @@ async fn remove_member(
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    None
+    RemovalOutcome::Unknown
 }
 
 fn compact(cluster: &Arc<SimulatedCluster>, revisions_kept: u64, pending: &mut DelayedTasks) {

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::clients::{Client, ClientHistory};
-use crate::cluster::{Counts, SimulatedCluster};
+use crate::cluster::{Counts, FirstStart, SimulatedCluster};
 use crate::faults::{self, DelayedTasks};
 use crate::invariants::{InvariantChecker, Violation, linearizable};
 use crate::liveness;
@@ -209,7 +209,12 @@ async fn form_cluster(masters: usize, cluster: &Arc<SimulatedCluster>) -> Result
             let master = cluster
                 .add_master()
                 .expect("a scenario has at most MASTERS_MAX masters");
-            cluster.start(&master, number == 0);
+            let first_start = if number == 0 {
+                FirstStart::CreateCluster
+            } else {
+                FirstStart::Join
+            };
+            cluster.start(&master, first_start);
             while number == 0 && master.running().is_none() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
@@ -251,7 +256,7 @@ async fn heal(cluster: &Arc<SimulatedCluster>, mut pending: DelayedTasks) -> Res
     }
     clear_faults();
     for master in cluster.members() {
-        cluster.start(&master, false);
+        cluster.start(&master, FirstStart::Join);
     }
     Ok(())
 }
