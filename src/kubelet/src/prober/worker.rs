@@ -9,8 +9,9 @@ use rand::Rng;
 use tokio::time::Instant;
 
 use super::{ProbeResults, Prober};
+use crate::env::expand;
 use crate::events;
-use crate::pod::{Container, Pod, Probe};
+use crate::pod::{Container, ExecAction, Pod, Probe};
 use crate::probe::{ActionError, ProbeAction, ProbeTarget, run_action};
 
 const PERIOD_SECONDS_DEFAULT: u32 = 10;
@@ -51,6 +52,18 @@ impl ThresholdCounter {
         };
         (self.count >= threshold).then_some(success)
     }
+}
+
+/// Returns the command of an exec probe with `$(VAR)` expanded from the container's `env`. As upstream, only literal values count: a
+/// variable with `valueFrom` is empty, and one from `envFrom` is unknown.
+fn expanded_exec(probe: &Probe, container: &Container) -> Option<ExecAction> {
+    let value = |name: &str| {
+        let variable = container.env.iter().rfind(|e| e.name == name)?;
+        Some(variable.value.clone().unwrap_or_default())
+    };
+    let words = probe.exec.as_ref()?.command.iter();
+    let command = words.map(|word| expand(word, value)).collect();
+    Some(ExecAction { command })
 }
 
 pub(super) struct ProbeWorker {
@@ -131,7 +144,8 @@ impl ProbeWorker {
         );
         let initial_delay = seconds(probe.initial_delay_seconds.unwrap_or(0));
         let is_startup = kind == "Startup";
-        let action = match (&probe.exec, &probe.http_get, &probe.tcp_socket, &probe.grpc) {
+        let exec = expanded_exec(probe, &self.container);
+        let action = match (&exec, &probe.http_get, &probe.tcp_socket, &probe.grpc) {
             (Some(e), ..) => ProbeAction::Exec(e),
             (_, Some(h), ..) => ProbeAction::HttpGet(h),
             (_, _, Some(t), _) => ProbeAction::TcpSocket(t),
@@ -213,5 +227,21 @@ mod tests {
         let reached: Vec<Option<bool>> = results.into_iter().map(|r| counter.add(r)).collect();
         let (none, good, bad) = (None, Some(true), Some(false));
         assert_eq!(reached, [none, none, none, none, none, bad, none, good]);
+    }
+
+    #[test]
+    fn exec_probes_expand_the_literal_variables_of_the_container() {
+        let container: Container = serde_json::from_value(serde_json::json!({
+            "env": [
+                {"name": "PORT", "value": "1"},
+                {"name": "PORT", "value": "80"},
+                {"name": "IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
+            ],
+            "livenessProbe": {"exec": {"command": ["check", "$(IP):$(PORT)", "$$(PORT)", "$(date)"]}},
+        }))
+        .expect("a container");
+        let probe = container.liveness_probe.as_ref().expect("a probe");
+        let exec = expanded_exec(probe, &container).expect("an exec probe");
+        assert_eq!(exec.command, ["check", ":80", "$(PORT)", "$(date)"]);
     }
 }
