@@ -12,7 +12,11 @@ use crate::go_duration::go_duration;
 fn threshold_text(v: ThresholdValue) -> String {
     match v {
         ThresholdValue::Quantity(n) => Quantity::from_bytes(n).to_string(),
-        ThresholdValue::Share(share) => format!("{}%", (share * 100.0).round()),
+        ThresholdValue::Share(share) => {
+            // Four decimals hide the error of the `f32`, which would turn 15% into 15.000001%.
+            let parts_per_million = (f64::from(share) * 1e6).round();
+            format!("{}%", parts_per_million / 1e4)
+        }
     }
 }
 
@@ -116,5 +120,13 @@ mod tests {
             (&config["maxPods"], &config["containerLogMaxSize"]),
             (&json!(110), &json!("10Mi"))
         );
+    }
+
+    #[test]
+    fn percentages_keep_their_decimals() {
+        for percent in [0.05_f32, 7.5, 15.0, 33.3, 99.99, 100.0] {
+            let text = threshold_text(ThresholdValue::Share(percent / 100.0));
+            assert_eq!(text, format!("{percent}%"));
+        }
     }
 }
