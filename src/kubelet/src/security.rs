@@ -12,7 +12,29 @@ mod proc_mount;
 /// Why a container must not be created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecurityError {
-    /// `runAsNonRoot` is set, but the container would run as root.
+    /// `runAsNonRoot` is set, but `runAsUser` is 0.
+    #[error(
+        "container's runAsUser breaks non-root policy (pod: \"{pod}\", container: {container})"
+    )]
+    RunAsUserIsRoot {
+        /// The pod.
+        pod: String,
+        /// The container.
+        container: String,
+    },
+    /// `runAsNonRoot` is set, and the image's user ID is out of range. Truncated to 32 bits, it can be root.
+    #[error(
+        "container has runAsNonRoot and image has an invalid user id ({uid}), must be between 1 and 2147483647 (pod: \"{pod}\", container: {container})"
+    )]
+    InvalidImageUser {
+        /// The image's user ID.
+        uid: i64,
+        /// The pod.
+        pod: String,
+        /// The container.
+        container: String,
+    },
+    /// `runAsNonRoot` is set, but the image's user is root.
     #[error(
         "container has runAsNonRoot and image will run as root (pod: \"{pod}\", container: {container})"
     )]
@@ -242,12 +264,22 @@ fn check_not_root(
         container: container.name.clone(),
     };
     match (user, &image.uid) {
-        (Some(0), _) => Err(root()),
+        (Some(0), _) => Err(SecurityError::RunAsUserIsRoot {
+            pod: pod.key(),
+            container: container.name.clone(),
+        }),
         (Some(_), _) => Ok(()),
         (None, _) if !image.username.is_empty() => {
             let user = image.username.clone();
             Err(SecurityError::NonNumericUser {
                 user,
+                pod: pod.key(),
+                container: container.name.clone(),
+            })
+        }
+        (None, Some(uid)) if !(0..=i64::from(i32::MAX)).contains(&uid.value) => {
+            Err(SecurityError::InvalidImageUser {
+                uid: uid.value,
                 pod: pod.key(),
                 container: container.name.clone(),
             })
@@ -335,6 +367,32 @@ mod tests {
             container_context(spec, &named),
             Err(SecurityError::NonNumericUser { .. })
         ));
+    }
+
+    #[test]
+    fn run_as_non_root_names_run_as_user_if_that_is_root() {
+        let context = json!({"runAsNonRoot": true, "runAsUser": 0});
+        let spec = json!({"securityContext": context, "containers": [{"name": "c"}]});
+        assert!(matches!(
+            container_context(spec, &cri::Image::default()),
+            Err(SecurityError::RunAsUserIsRoot { .. })
+        ));
+    }
+
+    #[test]
+    fn run_as_non_root_rejects_an_image_user_that_is_out_of_range() {
+        let spec =
+            json!({"securityContext": {"runAsNonRoot": true}, "containers": [{"name": "c"}]});
+        for uid in [-1, 1 << 31, 1 << 32] {
+            let image = cri::Image {
+                uid: int64_value(Some(uid)),
+                ..cri::Image::default()
+            };
+            assert!(matches!(
+                container_context(spec.clone(), &image),
+                Err(SecurityError::InvalidImageUser { .. })
+            ));
+        }
     }
 
     #[test]
