@@ -83,7 +83,12 @@ fn huge_pages_rejection(pod: &Pod, active: &[&Pod], machine: &MachineInfo) -> Op
                 .iter()
                 .filter_map(request_of)
                 .fold(0, i64::saturating_add),
-            capacity: machine.huge_pages.0.get(&page_bytes).copied().unwrap_or(0),
+            capacity: machine
+                .huge_pages
+                .bytes_by_page_size
+                .get(&page_bytes)
+                .copied()
+                .unwrap_or(0),
         };
         (requested > 0 && requested > shortage.capacity - shortage.used)
             .then(|| shortage.rejection())
@@ -346,7 +351,9 @@ mod tests {
     #[test]
     fn a_pod_is_rejected_if_others_have_the_huge_pages() {
         let machine = MachineInfo {
-            huge_pages: huge_pages::HugePagePools([(2 << 20, 6 << 20)].into()),
+            huge_pages: huge_pages::HugePagePools {
+                bytes_by_page_size: [(2 << 20, 6 << 20)].into(),
+            },
             ..MachineInfo::default()
         };
         let all = ["a", "b"].map(|uid| -> Arc<Pod> {

@@ -84,7 +84,7 @@ impl EvictionManager {
                     self.wait_for_clean_up(&evicted).await;
                     // containerd frees the space of a removed container with a delay, so the next pod must not be evicted immediately.
                     let is_only_disk =
-                        self.workers.0.health.borrow().pressure == [Pressure::Disk].into();
+                        self.workers.inner.health.borrow().pressure == [Pressure::Disk].into();
                     if evicted.is_empty() || is_only_disk {
                         tokio::time::sleep(INTERVAL).await;
                     }
@@ -113,14 +113,15 @@ impl EvictionManager {
 
     /// Reads the signals.
     async fn observe(&self) -> NodeSignals {
-        let config = &self.workers.0.config;
+        let config = &self.workers.inner.config;
         let reader = SignalReader {
             host: self.host.clone(),
-            cgroups: self.workers.0.cgroups.clone(),
+            cgroups: self.workers.inner.cgroups.clone(),
             root_dir: config.root_dir.clone(),
             image_dir: self.images.directory().await,
             pods_cgroup: kubepods_cgroup(&config.cgroup_root),
-            pods_memory_bytes: self.workers.0.machine.memory_bytes - config.reserved.memory_bytes,
+            pods_memory_bytes: self.workers.inner.machine.memory_bytes
+                - config.reserved.memory_bytes,
         };
         let read = tokio::task::spawn_blocking(move || reader.read());
         blocking::join(read).await
@@ -129,13 +130,13 @@ impl EvictionManager {
     /// Runs one pass that handles the current shortages. Returns the UIDs of evicted pods.
     pub(crate) async fn synchronize(&mut self) -> Vec<String> {
         let node = self.observe().await;
-        let config = self.workers.0.config.eviction.clone();
+        let config = self.workers.inner.config.eviction.clone();
         let period = config.pressure_transition_period;
         let now = Instant::now();
         let assessment = self
             .tracker
             .observe(&config.thresholds, period, &node.observations, now);
-        self.workers.0.health.send_if_modified(|h| {
+        self.workers.inner.health.send_if_modified(|h| {
             let is_changed = h.pressure != assessment.pressure;
             h.pressure.clone_from(&assessment.pressure);
             is_changed
@@ -155,10 +156,10 @@ impl EvictionManager {
             signal = threshold.signal.name(),
             "the node is low on a resource"
         );
-        let node_ref = ObjectRef::node(&self.workers.0.config.node_name);
+        let node_ref = ObjectRef::node(&self.workers.inner.config.node_name);
         let message = format!("Attempting to reclaim {resource}");
         self.workers
-            .0
+            .inner
             .recorder
             .warning(node_ref, "EvictionThresholdMet", message);
         if self
@@ -185,7 +186,7 @@ impl EvictionManager {
             let error = kontiki_base::error_chain(&e);
             tracing::warn!(error, "cannot remove unused images");
         }
-        let thresholds = &self.workers.0.config.eviction.thresholds;
+        let thresholds = &self.workers.inner.config.eviction.thresholds;
         let observations = self.observe().await.observations;
         let must_reclaim = true;
         thresholds_met(thresholds, &observations, must_reclaim).is_empty()
@@ -199,11 +200,11 @@ impl EvictionManager {
         node: &NodeSignals,
     ) -> Vec<String> {
         let resource = threshold.signal.resource();
-        let config = &self.workers.0.config;
+        let config = &self.workers.inner.config;
         let mut usage_reader = self.usage_reader(node.has_dedicated_image_fs);
         if matches!(resource, StarvedResource::Storage | StarvedResource::Inodes) {
             usage_reader.layers =
-                WritableLayerUsage::measure(&self.workers.0.runtime, &active).await;
+                WritableLayerUsage::measure(&self.workers.inner.runtime, &active).await;
         }
         let signal = threshold.signal;
         let measured = tokio::task::spawn_blocking(move || {
@@ -245,10 +246,10 @@ impl EvictionManager {
     }
 
     fn usage_reader(&self, has_dedicated_image_fs: bool) -> PodUsageReader {
-        let config = &self.workers.0.config;
+        let config = &self.workers.inner.config;
         PodUsageReader {
             host: self.host.clone(),
-            cgroups: self.workers.0.cgroups.clone(),
+            cgroups: self.workers.inner.cgroups.clone(),
             cgroup_root: config.cgroup_root.clone(),
             root_dir: config.root_dir.clone(),
             pod_logs_dir: config.pod_logs_dir.clone(),
@@ -283,7 +284,7 @@ impl EvictionManager {
             if crate::pod::resources::storage_limit(&active_pod.pod).is_some() {
                 let sandbox = active_pod.observed.ready_sandbox().map(|s| s.id.clone());
                 usage_reader.layers =
-                    WritableLayerUsage::read(&self.workers.0.runtime, sandbox).await;
+                    WritableLayerUsage::read(&self.workers.inner.runtime, sandbox).await;
             }
             let active = active_pod.clone();
             let measured = tokio::task::spawn_blocking(move || {
@@ -323,11 +324,16 @@ impl EvictionManager {
         tracing::warn!(pod = pod.key(), eviction_signal, "evicting a pod");
         let reason = "Evicted";
         self.workers
-            .0
+            .inner
             .recorder
             .warning(events::pod_ref(pod), reason, message.clone());
         let label = SignalLabel { eviction_signal };
-        self.workers.0.metrics.evictions.get_or_create(&label).inc();
+        self.workers
+            .inner
+            .metrics
+            .evictions
+            .get_or_create(&label)
+            .inc();
         let status_reason = StatusReason {
             reason: reason.into(),
             message,

@@ -118,7 +118,9 @@ fn parse_running(loadavg: &str) -> u64 {
 
 /// A node in memory, for tests and for fake nodes.
 #[derive(Debug, Default)]
-pub struct FakeStats(pub(crate) parking_lot::Mutex<FakeNode>);
+pub struct FakeStats {
+    pub(crate) node: parking_lot::Mutex<FakeNode>,
+}
 
 impl FakeStats {
     /// Returns a node without resource pressure.
@@ -131,7 +133,7 @@ impl FakeStats {
             inodes: 1 << 20,
             inodes_free: 1 << 20,
         };
-        FakeStats(parking_lot::Mutex::new(FakeNode {
+        let node = parking_lot::Mutex::new(FakeNode {
             memory: MemoryStats {
                 total_bytes: 32 * GIB,
                 available_bytes: 30 * GIB,
@@ -143,7 +145,8 @@ impl FakeStats {
                 max: 1 << 15,
             },
             directories: std::collections::BTreeMap::new(),
-        }))
+        });
+        FakeStats { node }
     }
 }
 
@@ -160,22 +163,22 @@ pub(crate) struct FakeNode {
 
 impl HostStats for FakeStats {
     fn memory(&self) -> MemoryStats {
-        self.0.lock().memory
+        self.node.lock().memory
     }
 
     fn file_system(&self, path: &Path) -> Option<FileSystemStats> {
-        let node = self.0.lock();
+        let node = self.node.lock();
         let mut all = path.ancestors();
         all.find_map(|p| node.file_systems.get(p).copied())
     }
 
     fn processes(&self) -> ProcessStats {
-        self.0.lock().processes
+        self.node.lock().processes
     }
 
     fn disk_usage(&self, dir: &Path) -> DiskUsage {
         let name = dir.file_name().unwrap_or_default().to_string_lossy();
-        let node = self.0.lock();
+        let node = self.node.lock();
         node.directories.get(&*name).copied().unwrap_or_default()
     }
 }

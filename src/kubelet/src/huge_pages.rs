@@ -19,7 +19,9 @@ pub(crate) const MEDIUM: &str = "HugePages";
 
 /// The bytes in each pool of the kernel, keyed by the page size in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HugePagePools(pub(crate) BTreeMap<i64, i64>);
+pub struct HugePagePools {
+    pub(crate) bytes_by_page_size: BTreeMap<i64, i64>,
+}
 
 /// The name of the resource for pages of a size, as in `hugepages-2Mi`.
 pub(crate) fn resource_name(page_bytes: i64) -> String {
@@ -85,17 +87,22 @@ impl HugePagePools {
                 page_bytes.checked_mul(pages.trim().parse().ok()?)?,
             ))
         });
-        HugePagePools(pools.collect())
+        HugePagePools {
+            bytes_by_page_size: pools.collect(),
+        }
     }
 
     /// The bytes of all pools, which are not available as ordinary memory.
     pub(crate) fn total_bytes(&self) -> i64 {
-        self.0.values().sum()
+        self.bytes_by_page_size.values().sum()
     }
 
     /// The page sizes that need limits, as their pools are not empty.
     fn limited_sizes(&self) -> impl Iterator<Item = i64> {
-        let filled = self.0.iter().filter(|(_, bytes)| **bytes > 0);
+        let filled = self
+            .bytes_by_page_size
+            .iter()
+            .filter(|(_, bytes)| **bytes > 0);
         filled.map(|(page_bytes, _)| *page_bytes)
     }
 

@@ -115,7 +115,9 @@ fn excess_bytes(config: &ImageGcConfig, fs: &FileSystemStats) -> Option<u64> {
 
 /// The collector. Clones share its records.
 #[derive(Clone)]
-pub(crate) struct ImageGc(Arc<ImageGcInner>);
+pub(crate) struct ImageGc {
+    inner: Arc<ImageGcInner>,
+}
 
 struct ImageGcInner {
     config: ImageGcConfig,
@@ -140,7 +142,7 @@ impl ImageGc {
         recorder: EventRecorder,
         metrics: KubeletMetrics,
     ) -> ImageGc {
-        ImageGc(Arc::new(ImageGcInner {
+        let inner = Arc::new(ImageGcInner {
             config: config.image_gc,
             pinned: config.pinned_images.clone(),
             node_name: config.node_name.clone(),
@@ -151,12 +153,13 @@ impl ImageGc {
             metrics,
             records: Mutex::default(),
             directory: Mutex::default(),
-        }))
+        });
+        ImageGc { inner }
     }
 
     /// Starts to check the file system of the images periodically.
     pub(crate) fn start(&self, tasks: &Tasks) {
-        if self.0.config.high_threshold_percent >= 100 {
+        if self.inner.config.high_threshold_percent >= 100 {
             return;
         }
         let (gc, token) = (self.clone(), tasks.token().clone());
@@ -180,8 +183,8 @@ impl ImageGc {
                     tracing::debug!(error, "cannot collect unused images");
                     failures += 1;
                     if failures > 1 {
-                        let node = ObjectRef::node(&self.0.node_name);
-                        self.0.recorder.warning(node, "ImageGCFailed", error);
+                        let node = ObjectRef::node(&self.inner.node_name);
+                        self.inner.recorder.warning(node, "ImageGCFailed", error);
                     }
                     if failures > 1 { INTERVAL } else { RETRY_DELAY }
                 }
@@ -192,17 +195,17 @@ impl ImageGc {
 
     /// The directory of the images, once the runtime has reported it.
     pub(crate) async fn directory(&self) -> Option<PathBuf> {
-        if let Some(known) = self.0.directory.lock().clone() {
+        if let Some(known) = self.inner.directory.lock().clone() {
             return Some(known);
         }
-        let path = self.0.runtime.images_dir().await?;
-        *self.0.directory.lock() = Some(path.clone());
+        let path = self.inner.runtime.images_dir().await?;
+        *self.inner.directory.lock() = Some(path.clone());
         Some(path)
     }
 
     /// Removes images if their file system is too full.
     async fn collect(&self) -> Result<(), String> {
-        let inner = &self.0;
+        let inner = &self.inner;
         // The records have to be current when space is needed, so images are listed each time.
         let unused = self
             .list_unused_images()
@@ -244,7 +247,7 @@ impl ImageGc {
     }
 
     async fn list_unused_images(&self) -> Result<Vec<UnusedImage>, RuntimeError> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let images = inner.runtime.list_images(cri::ListImagesRequest::default());
         let containers = inner
             .runtime
@@ -286,7 +289,7 @@ impl ImageGc {
                 ..cri::ImageSpec::default()
             };
             let request = cri::RemoveImageRequest { image: Some(spec) };
-            match self.0.runtime.remove_image(request).await {
+            match self.inner.runtime.remove_image(request).await {
                 Ok(_) => {
                     tracing::info!(
                         image = image.id,
@@ -294,7 +297,11 @@ impl ImageGc {
                         "an unused image was removed"
                     );
                     let reason = ReasonLabel { reason: "space" };
-                    self.0.metrics.removed_images.get_or_create(&reason).inc();
+                    self.inner
+                        .metrics
+                        .removed_images
+                        .get_or_create(&reason)
+                        .inc();
                     freed = freed.saturating_add(image.size_bytes);
                 }
                 Err(e) => {

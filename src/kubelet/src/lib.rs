@@ -149,7 +149,7 @@ fn relabel_plugin_dirs(root_dir: &std::path::Path) {
 
 /// Starts image garbage collection and the eviction manager.
 fn start_image_gc_and_eviction(workers: &PodWorkers, host: Arc<dyn HostStats>, tasks: &Tasks) {
-    let inner = &workers.0;
+    let inner = &workers.inner;
     let images = ImageGc::new(
         &inner.config,
         inner.runtime.clone(),
@@ -229,7 +229,7 @@ impl Kubelet {
         resource_manager::check(&config, &machine).map_err(Error::Assignments)?;
         let workers = PodWorkers::new(config, &api, host.mounts, host.cgroups, metrics, tasks);
         workers.enforce_node_allocatable();
-        let inner = &workers.0;
+        let inner = &workers.inner;
         if inner.config.memory.fail_swap_on && inner.machine.swap_bytes > 0 {
             return Err(Error::SwapOn);
         }
@@ -289,13 +289,13 @@ impl Kubelet {
 
     /// The longest time that [`Kubelet::shut_down_node`] takes.
     pub fn node_shutdown_period(&self) -> Duration {
-        let groups = self.workers.0.config.shutdown_groups.iter();
+        let groups = self.workers.inner.config.shutdown_groups.iter();
         groups.map(|g| g.grace_period).sum()
     }
 
     /// Whether a pod of this node has the address.
     pub fn has_pod_with_ip(&self, ip: IpAddr) -> bool {
-        let pods = self.workers.0.pods.list();
+        let pods = self.workers.inner.pods.list();
         let mut addresses = pods.iter().filter_map(|p| p.status.pod_ip.as_ref());
         addresses.any(|a| a.parse() == Ok(ip))
     }
@@ -325,7 +325,7 @@ mod tests {
         let start = Kubelet::start(config, api.api(), Host::fake(), &metrics, &tasks);
         let kubelet = Box::pin(start).await.expect("started");
         assert_eq!(
-            kubelet.workers.0.volumes.pod_dir("u"),
+            kubelet.workers.inner.volumes.pod_dir("u"),
             disk.join("kubelet/pods/u")
         );
     }

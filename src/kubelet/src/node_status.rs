@@ -125,7 +125,7 @@ fn status(
             "ephemeral-storage": disk.to_string(),
             "pods": config.pods_max.to_string(),
         });
-        for (page_bytes, bytes) in &machine.huge_pages.0 {
+        for (page_bytes, bytes) in &machine.huge_pages.bytes_by_page_size {
             let name = huge_pages::resource_name(*page_bytes);
             amounts[name] = Quantity::from_bytes(*bytes).to_string().into();
         }
@@ -537,7 +537,9 @@ mod tests {
         let machine = MachineInfo {
             cpus: 2,
             memory_bytes: 107 << 20,
-            huge_pages: huge_pages::HugePagePools([(2 << 20, 4 << 20)].into()),
+            huge_pages: huge_pages::HugePagePools {
+                bytes_by_page_size: [(2 << 20, 4 << 20)].into(),
+            },
             disk_bytes: 1000,
             ..MachineInfo::default()
         };

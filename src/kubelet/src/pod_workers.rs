@@ -76,7 +76,9 @@ use status_writer::ERR_IMAGE_PULL_SHOWN_FOR;
 
 /// The workers of all pods. Clones share them.
 #[derive(Clone)]
-pub struct PodWorkers(pub(crate) Arc<PodWorkersInner>);
+pub struct PodWorkers {
+    pub(crate) inner: Arc<PodWorkersInner>,
+}
 
 pub(crate) struct PodWorkersInner {
     pub(crate) config: Config,
@@ -146,7 +148,7 @@ impl PodWorkers {
         );
         let machine = MachineInfo::detect(&config.root_dir);
         let assignments = Arc::new(ResourceManager::open(&config, &machine, tasks));
-        PodWorkers(Arc::new(PodWorkersInner {
+        let inner = Arc::new(PodWorkersInner {
             machine,
             runtime,
             pods: NodePods::default(),
@@ -175,12 +177,13 @@ impl PodWorkers {
             orphaned_dirs_listed: AtomicBool::new(false),
             client,
             config,
-        }))
+        });
+        PodWorkers { inner }
     }
 
     /// Starts to run the pods that are assigned to the node.
     pub(crate) fn run(&self, api: &Arc<dyn Api>) {
-        let inner = &self.0;
+        let inner = &self.inner;
         let assigned = Selection {
             field_selector: format!("spec.nodeName={}", inner.config.node_name),
             ..Selection::default()
@@ -206,14 +209,15 @@ impl PodWorkers {
         assigned_pods.run(&inner.tasks, api, known::pods(), assigned);
         kontiki_reconcile::run(&inner.tasks, &inner.queue, WORKERS, Arc::new(self.clone()));
         self.run_static_pods();
-        MirrorPods(self.clone()).run();
+        let workers = self.clone();
+        MirrorPods { workers }.run();
         self.start_resource_manager();
         self.start_cpuset_reconciler();
         let workers = self.clone();
         // Existing pods can be distinguished from deleted pods only after the first list from the API server. Static pods do not wait for
         // that list.
         let synced = async move {
-            let inner = &workers.0;
+            let inner = &workers.inner;
             inner.static_pods.wait_for_manifests().await;
             tokio::select! {
                 () = inner.pods.assigned.wait_for_sync() => {}
@@ -242,7 +246,7 @@ impl PodWorkers {
         }
         let pod = event.object();
         if pod.is_mirror() {
-            self.0.mirror_pod_queue.add(key_of(&pod.metadata));
+            self.inner.mirror_pod_queue.add(key_of(&pod.metadata));
         } else {
             self.on_pod_event(event);
         }
@@ -264,7 +268,7 @@ impl PodWorkers {
         }
         let uid = &pod.metadata.uid;
         let state = self
-            .0
+            .inner
             .states
             .get_or_insert(uid, || PodState::new(pod.clone()));
         {
@@ -278,13 +282,13 @@ impl PodWorkers {
                 locked_state.terminating.cancel();
             }
         }
-        self.0.queue.add(uid.clone());
+        self.inner.queue.add(uid.clone());
     }
 
     fn on_pod_deleted(&self, pod: &Arc<Pod>) {
         let uid = &pod.metadata.uid;
         let state = self
-            .0
+            .inner
             .states
             .get_or_insert(uid, || PodState::new(pod.clone()));
         {
@@ -294,13 +298,13 @@ impl PodWorkers {
             locked_state.terminating.cancel();
         }
         self.retry_pending_resizes();
-        self.0.queue.add(uid.clone());
+        self.inner.queue.add(uid.clone());
     }
 
     /// Handles a relist, the PLEG's listing of the runtime: syncs the pods whose containers have changed, and terminates pods that exist
     /// neither in the API nor as a static pod manifest.
     fn on_relist(&self, relist: Relist) {
-        let inner = &self.0;
+        let inner = &self.inner;
         let Relist {
             mut pods,
             mut changed,
@@ -346,7 +350,7 @@ impl PodWorkers {
     }
 
     fn downward_context(&self, ips: &[String]) -> DownwardContext {
-        let inner = &self.0;
+        let inner = &self.inner;
         DownwardContext {
             pod_ips: ips.to_vec(),
             host_ips: inner.config.node_ips(),
@@ -359,10 +363,10 @@ impl PodWorkers {
     /// Reads the pod's sandboxes and containers from the runtime, unless the last observation is current. Returns whether that succeeded.
     async fn observe(&self, pod: &Pod, state: &Mutex<PodState>) -> bool {
         let uid = &pod.metadata.uid;
-        let (node_ips, host_network) = (self.0.config.node_ips(), pod.spec.host_network);
+        let (node_ips, host_network) = (self.inner.config.node_ips(), pod.spec.host_network);
         let mut cache = {
             let mut locked_state = state.lock();
-            let is_periodic = plan::is_volume_refresh_due(&locked_state, self.0.clock.now());
+            let is_periodic = plan::is_volume_refresh_due(&locked_state, self.inner.clock.now());
             let runtime = &mut locked_state.runtime;
             // The periodic update of volumes needs nothing from the runtime, and a relist discards the observation of a changed pod.
             if is_periodic && let Some(at) = &mut runtime.observed_at {
@@ -377,8 +381,14 @@ impl PodWorkers {
             runtime.observed_at = Some(tokio::time::Instant::now());
             std::mem::take(&mut runtime.cache)
         };
-        let observed =
-            runtime_status::read(&self.0.runtime, uid, &node_ips, host_network, &mut cache).await;
+        let observed = runtime_status::read(
+            &self.inner.runtime,
+            uid,
+            &node_ips,
+            host_network,
+            &mut cache,
+        )
+        .await;
         let mut locked_state = state.lock();
         let runtime = &mut locked_state.runtime;
         runtime.cache = cache;
@@ -422,7 +432,7 @@ impl PodWorkers {
         }
         let reason = "DeadlineExceeded";
         let message = "Pod was active on the node longer than the specified deadline".to_owned();
-        self.0
+        self.inner
             .recorder
             .normal(events::pod_ref(pod), reason, message.clone());
         state.failure = Some(StatusReason {
@@ -434,7 +444,7 @@ impl PodWorkers {
 
     async fn sync(&self, uid: &str) -> Action {
         // The end of a pod's last operation triggers one more sync, after its state was removed.
-        let Some(state) = self.0.states.get(uid) else {
+        let Some(state) = self.inner.states.get(uid) else {
             return Action::AwaitChange;
         };
         let pod = state.lock().pod.clone();
@@ -446,10 +456,10 @@ impl PodWorkers {
         }
         let probes = {
             let locked_state = state.lock();
-            self.0.prober.sync(&pod, &locked_state);
-            self.0.prober.results(&locked_state.runtime.observed)
+            self.inner.prober.sync(&pod, &locked_state);
+            self.inner.prober.results(&locked_state.runtime.observed)
         };
-        let now = self.0.clock.now();
+        let now = self.inner.clock.now();
         let Some((pod, plan)) = self.plan(&state, &pod, &probes, now) else {
             return Action::AwaitChange;
         };
@@ -459,11 +469,11 @@ impl PodWorkers {
         let locked_state = state.lock();
         if locked_state.is_finished() {
             drop(locked_state);
-            self.0.prober.forget(&pod);
-            self.0.volumes.forget_pod(uid);
-            self.0.allocations.remove(uid);
-            self.0.resource_manager.release(uid);
-            self.0.states.remove(uid);
+            self.inner.prober.forget(&pod);
+            self.inner.volumes.forget_pod(uid);
+            self.inner.allocations.remove(uid);
+            self.inner.resource_manager.release(uid);
+            self.inner.states.remove(uid);
             self.update_static_pod(&key_of(&pod.metadata));
             return Action::AwaitChange;
         }
@@ -478,7 +488,7 @@ impl PodWorkers {
         probes: &HashMap<String, ProbeResults>,
         now: Timestamp,
     ) -> Option<(Arc<Pod>, PodWorkerPlan)> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let mut locked_state = state.lock();
         // If an operation has ended during the observation, `observed_at` is `None`: a plan from that stale observation would repeat the
         // operation. The end of the operation has already queued another sync.
@@ -508,7 +518,7 @@ impl PodWorkers {
         let begins_to_terminate =
             locked_state.worker_state == PodWorkerState::Sync && plan.is_terminating();
         if begins_to_terminate && locked_state.pod_operation_failure.take().is_some() {
-            self.0.queue.add(pod.metadata.uid.clone());
+            self.inner.queue.add(pod.metadata.uid.clone());
         }
         locked_state.worker_state = plan.worker_state;
         if plan.is_terminating() {
@@ -557,10 +567,10 @@ impl PodWorkers {
             state: state.clone(),
             operation,
             uid: uid.clone(),
-            queue: self.0.queue.clone(),
+            queue: self.inner.queue.clone(),
         };
         let (workers, state, pod) = (self.clone(), state.clone(), pod.clone());
-        self.0.tasks.spawn_transient(name, async move {
+        self.inner.tasks.spawn_transient(name, async move {
             workers.execute(&state, &pod, command).await;
             drop(guard);
         });

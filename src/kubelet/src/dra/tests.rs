@@ -223,7 +223,7 @@ async fn a_driver_of_another_version_is_refused() {
 #[tokio::test]
 async fn a_pod_starts_with_its_devices_and_ends_when_they_are_unprepared() {
     let kubelet = TestKubelet::start();
-    let inner = &kubelet.workers.0;
+    let inner = &kubelet.workers.inner;
     let container = json!({"resources": {"claims": [{"name": "gpu", "request": "b"}]}});
     let uid = kubelet.put_pod("p", spec_with_claim("claim"), &container);
     put_claim(&kubelet.api, "claim", "x", &[&uid]);

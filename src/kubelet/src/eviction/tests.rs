@@ -15,7 +15,7 @@ const GIB: u64 = 1 << 30;
 fn manager(kubelet: &TestKubelet) -> (EvictionManager, Arc<FakeStats>) {
     let host = Arc::new(FakeStats::default());
     {
-        let mut node = host.0.lock();
+        let mut node = host.node.lock();
         node.memory = MemoryStats {
             total_bytes: 4 * GIB,
             available_bytes: 2 * GIB,
@@ -29,7 +29,7 @@ fn manager(kubelet: &TestKubelet) -> (EvictionManager, Arc<FakeStats>) {
         };
         node.file_systems.insert("/".into(), disk);
     }
-    let inner = &kubelet.workers.0;
+    let inner = &kubelet.workers.inner;
     let images = ImageGc::new(
         &inner.config,
         inner.runtime.clone(),
@@ -56,7 +56,7 @@ async fn a_full_disk_evicts_the_pod_that_fills_it() {
     let (mut manager, host) = manager(&kubelet);
     assert!(manager.synchronize().await.is_empty());
     {
-        let mut node = host.0.lock();
+        let mut node = host.node.lock();
         let disk = node.file_systems.values_mut().next().expect("there");
         disk.available_bytes = 9 * GIB;
         let usage = |gib: u64| kontiki_host::DiskUsage {
@@ -86,7 +86,7 @@ async fn a_full_disk_evicts_the_pod_that_fills_it() {
         "its writable layer is removed"
     );
     // New pods are rejected for a while, even when the disk has space again.
-    host.0
+    host.node
         .lock()
         .file_systems
         .values_mut()
@@ -115,7 +115,7 @@ async fn a_pod_is_evicted_when_its_volume_exceeds_its_limit() {
         bytes: GIB + 1,
         inodes: 1,
     };
-    host.0.lock().directories.insert("v".into(), usage);
+    host.node.lock().directories.insert("v".into(), usage);
     assert_eq!(manager.synchronize().await, [uid]);
     kubelet
         .wait_for_status("p", "was evicted", |s| {
@@ -141,7 +141,7 @@ async fn a_deleted_pod_is_evicted_during_its_grace_period() {
         .wait_for(known::events(), "began to stop", is_killing)
         .await;
     let (mut manager, host) = manager(&kubelet);
-    host.0.lock().memory.available_bytes = 0;
+    host.node.lock().memory.available_bytes = 0;
     assert_eq!(manager.synchronize().await, [uid]);
     kubelet
         .api
@@ -158,14 +158,19 @@ async fn the_hosts_file_and_the_termination_message_count_as_local_storage() {
     kubelet
         .wait_for_status("p", "ran", |s| s["phase"] == "Running")
         .await;
-    let hosts = kubelet.workers.0.volumes.pod_dir(&uid).join("etc-hosts");
+    let hosts = kubelet
+        .workers
+        .inner
+        .volumes
+        .pod_dir(&uid)
+        .join("etc-hosts");
     std::fs::write(hosts, vec![b'x'; 64 << 10]).expect("written");
     let (mut manager, host) = manager(&kubelet);
     let messages = kontiki_host::DiskUsage {
         bytes: 64 << 10,
         inodes: 1,
     };
-    host.0
+    host.node
         .lock()
         .directories
         .insert("containers".into(), messages);

@@ -25,7 +25,7 @@ impl PodWorkers {
     /// Checks a new pod against the Node's labels and taints, and records a mismatch for [`Self::admit`]. Returns false if the Node cannot
     /// be read.
     pub(super) async fn observe_placement(&self, pod: &Pod, state: &Mutex<PodState>) -> bool {
-        let inner = &self.0;
+        let inner = &self.inner;
         let is_new = {
             let state = state.lock();
             !state.is_admission_decided && !state.is_deleted && !is_past_admission(&state, pod)
@@ -68,7 +68,7 @@ impl PodWorkers {
 
     /// Admits or rejects a new pod.
     pub(super) fn admit(&self, state: &mut PodState, pod: &Pod) {
-        let inner = &self.0;
+        let inner = &self.inner;
         if state.is_admission_decided || state.is_deleted {
             return;
         }
@@ -122,7 +122,7 @@ impl PodWorkers {
     pub(super) fn reject(&self, state: &mut PodState, pod: &Pod, why: StatusReason) {
         let StatusReason { reason, message } = why;
         let status_message = format!("Pod was rejected: {message}");
-        self.0
+        self.inner
             .recorder
             .warning(events::pod_ref(pod), &reason, message);
         state.failure.get_or_insert(StatusReason {
@@ -146,7 +146,7 @@ mod tests {
         let api = FakeApi::default();
         api.put(known::nodes(), node("a"));
         let kubelet = TestKubelet::start_with_api(api, |_| {});
-        let cache = &kubelet.workers.0.node;
+        let cache = &kubelet.workers.inner.node;
         cache.wait_for_sync().await;
         cache.insert(serde_json::from_value(node("stale")).expect("a node"));
         for zone in ["a", "b"] {

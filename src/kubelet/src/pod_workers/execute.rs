@@ -84,7 +84,7 @@ impl PodWorkers {
         retry: RetryDelay,
     ) {
         let mut locked_state = state.lock();
-        let now: Timestamp = self.0.clock.now();
+        let now: Timestamp = self.inner.clock.now();
         locked_state.pod_operation_failure = match result {
             Ok(_) => None,
             Err(_) => Some(OperationFailure::next(
@@ -97,7 +97,7 @@ impl PodWorkers {
 
     async fn remove_container(&self, container_id: String) {
         let request = cri::RemoveContainerRequest { container_id };
-        if let Err(e) = self.0.runtime.remove_container(request).await {
+        if let Err(e) = self.inner.runtime.remove_container(request).await {
             tracing::warn!(error = error_chain(&e), "cannot remove an exited container");
             // The end of the operation triggers the next attempt.
             tokio::time::sleep(super::RUNTIME_RETRY_DELAY).await;

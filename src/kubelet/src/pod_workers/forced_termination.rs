@@ -23,7 +23,7 @@ pub(crate) struct ActivePod {
 impl PodWorkers {
     /// Limits the parent cgroup of all pods to the resources that are not reserved for the system.
     pub(crate) fn enforce_node_allocatable(&self) {
-        let inner = &self.0;
+        let inner = &self.inner;
         let limits = inner.machine.pods_cgroup_limits(&inner.config);
         let group = kubepods_cgroup(&inner.config.cgroup_root);
         if let Err(e) = inner.cgroups.apply(&group, &limits) {
@@ -36,7 +36,7 @@ impl PodWorkers {
 
     /// Returns the pods that the node runs, including deleted pods whose containers still use their grace period.
     pub(crate) fn active_pods(&self) -> Vec<ActivePod> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let pods = inner.pods.list().into_iter();
         pods.filter_map(|pod| {
             let state = inner.states.get(&pod.metadata.uid)?;
@@ -67,7 +67,7 @@ impl PodWorkers {
         reason: StatusReason,
         termination: ForcedTermination,
     ) {
-        let Some(state) = self.0.states.get(uid) else {
+        let Some(state) = self.inner.states.get(uid) else {
             return;
         };
         let mut locked_state = state.lock();
@@ -77,7 +77,7 @@ impl PodWorkers {
         locked_state.forced_termination = Some(termination);
         locked_state.terminating.cancel();
         drop(locked_state);
-        self.0.queue.add(uid.to_owned());
+        self.inner.queue.add(uid.to_owned());
     }
 
     /// Terminates pods whose resources a critical pod needs. This runs in a task, because the caller may hold the locks of their states.
@@ -86,10 +86,10 @@ impl PodWorkers {
             return;
         }
         let workers = self.clone();
-        self.0.tasks.spawn_transient("preemption", async move {
+        self.inner.tasks.spawn_transient("preemption", async move {
             for pod in pods {
                 let (reason, message) = (preemption::REASON, preemption::MESSAGE);
-                let recorder = &workers.0.recorder;
+                let recorder = &workers.inner.recorder;
                 recorder.warning(events::pod_ref(&pod), reason, message);
                 let status_reason = StatusReason {
                     reason: reason.to_owned(),
@@ -106,7 +106,7 @@ impl PodWorkers {
 
     /// Whether no container of the pod runs and its volumes are removed.
     pub(crate) fn is_cleaned_up(&self, uid: &str) -> bool {
-        self.0.states.get(uid).is_none_or(|state| {
+        self.inner.states.get(uid).is_none_or(|state| {
             let locked_state = state.lock();
             matches!(locked_state.worker_state, PodWorkerState::Terminated { .. })
                 && matches!(
@@ -118,14 +118,14 @@ impl PodWorkers {
 
     /// Whether an evicted pod is cleaned up and its containers are removed.
     pub(crate) fn is_fully_reclaimed(&self, uid: &str) -> bool {
-        let state = self.0.states.get(uid);
+        let state = self.inner.states.get(uid);
         let is_empty = state.is_none_or(|s| s.lock().runtime.observed.containers.is_empty());
         is_empty && self.is_cleaned_up(uid)
     }
 
     /// Whether the pod is cleaned up and the API has its last status.
     pub(crate) fn has_reported_final_status(&self, uid: &str) -> bool {
-        let is_reported = self.0.states.get(uid).is_none_or(|state| {
+        let is_reported = self.inner.states.get(uid).is_none_or(|state| {
             let locked_state = state.lock();
             let phase = locked_state.status.written.as_ref().map(|w| &w["phase"]);
             locked_state.status.is_final || phase.is_some_and(|p| p == "Failed" || p == "Succeeded")
@@ -135,7 +135,7 @@ impl PodWorkers {
 
     /// Removes the exited containers of terminated pods with their writable layers. Their status stays in the API.
     pub(crate) async fn remove_dead_containers(&self) {
-        let inner = &self.0;
+        let inner = &self.inner;
         for pod in inner.pods.list() {
             let Some(state) = inner.states.get(&pod.metadata.uid) else {
                 continue;

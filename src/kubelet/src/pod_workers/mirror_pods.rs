@@ -24,7 +24,9 @@ const WORKERS: usize = 2;
 const NODE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The reconciler of mirror pods.
-pub(super) struct MirrorPods(pub(super) PodWorkers);
+pub(super) struct MirrorPods {
+    pub(super) workers: PodWorkers,
+}
 
 /// The next action for a mirror pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,13 +71,16 @@ struct NodeView {
 impl MirrorPods {
     /// Starts the reconciler.
     pub(super) fn run(self) {
-        let (tasks, queue) = (self.0.0.tasks.clone(), self.0.0.mirror_pod_queue.clone());
+        let (tasks, queue) = (
+            self.workers.inner.tasks.clone(),
+            self.workers.inner.mirror_pod_queue.clone(),
+        );
         kontiki_reconcile::run(&tasks, &queue, WORKERS, Arc::new(self));
     }
 
     /// The static pod that runs under this name, and its manifest.
     fn running_static_pod(&self, key: &PodKey) -> Option<Arc<StaticPod>> {
-        let inner = &self.0.0;
+        let inner = &self.workers.inner;
         let running = inner.pods.running_static_pods.get(&key.0, &key.1)?;
         let manifests = inner.static_pods.desired_pods.lock();
         let manifest = manifests.get(key)?;
@@ -83,7 +88,7 @@ impl MirrorPods {
     }
 
     async fn create(&self, pod: &StaticPod) -> Result<Action, CallError> {
-        let inner = &self.0.0;
+        let inner = &self.workers.inner;
         let name = &inner.config.node_name;
         let node: NodeView = match inner.client.get(known::nodes(), "", name).await {
             Err(e) if e.is_not_found() => return Ok(Action::RequeueAfter(NODE_RETRY_DELAY)),
@@ -115,7 +120,7 @@ impl MirrorPods {
             grace_period_seconds: Some(0),
             ..DeleteOptions::for_uid(&metadata.uid)
         };
-        let client = &self.0.0.client;
+        let client = &self.workers.inner.client;
         let deleted = client.delete(known::pods(), &metadata.namespace, &metadata.name, &options);
         match deleted.await {
             // NotFound and Conflict mean that the pod is deleted or replaced, which the watch will report.
@@ -130,7 +135,7 @@ impl MirrorPods {
         uid: &str,
         mirror: &Pod,
     ) -> Result<Action, CallError> {
-        let inner = &self.0.0;
+        let inner = &self.workers.inner;
         let metadata = &mirror.metadata;
         let state = inner.states.get(uid);
         let written = state.and_then(|s| s.lock().status.written.clone());
@@ -170,7 +175,7 @@ impl Reconciler<PodKey> for MirrorPods {
     }
 
     async fn reconcile(&self, key: &PodKey) -> Result<Action, CallError> {
-        let inner = &self.0.0;
+        let inner = &self.workers.inner;
         inner.static_pods.wait_for_manifests().await;
         inner.pods.assigned.wait_for_sync().await;
         let running = self.running_static_pod(key);

@@ -20,7 +20,7 @@ impl PodWorkers {
     /// Returns the pod with the resources in its spec replaced by the allocated resources. Changed resources are allocated first if the
     /// node has capacity for them.
     pub(super) fn allocate(&self, state: &mut PodState, pod: &Arc<Pod>) -> Arc<Pod> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let is_terminating = state.is_deleted || pod.metadata.is_deleting();
         if is_terminating || state.failure.is_some() || pod.is_terminal() {
             state.resize = ResizeState::default();
@@ -67,8 +67,8 @@ impl PodWorkers {
 
     /// Syncs the pods whose resize was rejected: capacity may have become free.
     pub(super) fn retry_pending_resizes(&self) {
-        for uid in self.0.allocations.pending_resizes() {
-            self.0.queue.add(uid);
+        for uid in self.inner.allocations.pending_resizes() {
+            self.inner.queue.add(uid);
         }
     }
 
@@ -89,7 +89,9 @@ impl PodWorkers {
         if state.resize.started_generation.take().is_some() {
             let message = format!("Pod resize completed: {}", summary(pod, None));
             let pod_ref = events::pod_ref(pod);
-            self.0.recorder.normal(pod_ref, "ResizeCompleted", message);
+            self.inner
+                .recorder
+                .normal(pod_ref, "ResizeCompleted", message);
         }
         None
     }

@@ -23,7 +23,7 @@ const CHANGE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 impl PodWorkers {
     /// Starts to serve device plugins and monitoring agents.
     pub(super) fn start_resource_manager(&self) {
-        let inner = &self.0;
+        let inner = &self.inner;
         let (workers, token) = (self.clone(), inner.tasks.token().clone());
         let manager = inner.resource_manager.clone();
         let (mut devices, mut assignments) =
@@ -35,7 +35,7 @@ impl PodWorkers {
                     _ = devices.changed() => {
                         // These pods are synced because their statuses include device health.
                         for uid in manager.pod_uids() {
-                            workers.0.queue.add(uid);
+                            workers.inner.queue.add(uid);
                         }
                     }
                 }
@@ -65,7 +65,7 @@ impl PodWorkers {
         state.worker_state == PodWorkerState::Sync
             && pod.status.start_time.is_none()
             && state.runtime.observed.sandboxes.is_empty()
-            && self.0.resource_manager.needs_assignment(pod)
+            && self.inner.resource_manager.needs_assignment(pod)
     }
 
     /// Assigns the resources of a pod, or rejects it. Returns whether it can be set up.
@@ -81,7 +81,7 @@ impl PodWorkers {
             (is_running, locked_state.terminating.clone())
         };
         // Running containers are not touched, even if a policy is new or their assignment is lost.
-        if is_running || !self.0.resource_manager.needs_assignment(pod) {
+        if is_running || !self.inner.resource_manager.needs_assignment(pod) {
             return true;
         }
         // The future is boxed because it is large.
@@ -106,7 +106,7 @@ impl PodWorkers {
         pod: &Pod,
         container: &Container,
     ) -> Result<RunContainerOptions, String> {
-        let manager = &self.0.resource_manager;
+        let manager = &self.inner.resource_manager;
         let options = Box::pin(async {
             // The pod ran before the plugin registered, or its assignment is lost.
             if manager.needs_devices(pod, container) && manager.needs_assignment(pod) {
@@ -126,7 +126,7 @@ impl PodWorkers {
     }
 
     async fn wait_for_assignment(&self, pod: &Pod) -> Result<(), StatusReason> {
-        let manager = &self.0.resource_manager;
+        let manager = &self.inner.resource_manager;
         let (mut devices, mut releases) = (manager.device_manager.subscribe(), manager.subscribe());
         let release_deadline = Instant::now() + RELEASE_WAIT_MAX;
         let (mut disconnects, mut awaited_resource) = (0, String::new());
@@ -138,7 +138,7 @@ impl PodWorkers {
                     if awaited_resource != resource {
                         let message = format!("Waiting for the device plugin of {resource}");
                         let (pod_ref, reason) = (events::pod_ref(pod), "WaitingForDevicePlugin");
-                        self.0.recorder.warning(pod_ref, reason, message);
+                        self.inner.recorder.warning(pod_ref, reason, message);
                         awaited_resource = resource;
                     }
                     until
@@ -169,7 +169,7 @@ impl PodWorkers {
     /// Releases the resources of terminated pods without waiting for their cleanup, which may never run. Returns whether other pods are
     /// still terminating.
     pub(super) fn release_terminated_pods(&self) -> bool {
-        let inner = &self.0;
+        let inner = &self.inner;
         let mut is_any_terminating = false;
         for uid in inner.resource_manager.pod_uids() {
             let has_ended = match inner.states.get(&uid) {

@@ -25,9 +25,9 @@ impl PodWorkers {
             return true;
         }
         let request = cri::StatusRequest { verbose: false };
-        match self.0.runtime.status(request).await {
+        match self.inner.runtime.status(request).await {
             Ok(status) => {
-                let handler = runtime_class::handler(&self.0.runtime_classes, pod).ok();
+                let handler = runtime_class::handler(&self.inner.runtime_classes, pod).ok();
                 state.lock().runtime.features =
                     PodRuntimeFeatures::for_handler(&status, handler.as_deref());
                 true
@@ -52,12 +52,13 @@ impl PodWorkers {
         if !pod.has_user_namespace() {
             return Ok(None);
         }
-        let handler = runtime_class::handler(&self.0.runtime_classes, pod)?;
+        let handler = runtime_class::handler(&self.inner.runtime_classes, pod)?;
         if !state.lock().runtime.features.user_namespaces {
             return Err(user_namespaces_unsupported_message(&handler));
         }
         let (workers, uid) = (self.clone(), pod.metadata.uid.clone());
-        let range = tokio::task::spawn_blocking(move || workers.0.user_namespaces.allocate(&uid));
+        let range =
+            tokio::task::spawn_blocking(move || workers.inner.user_namespaces.allocate(&uid));
         match range.await.map_err(|e| error_chain(&e))? {
             Ok(range) => Ok(Some(range)),
             Err(e) => Err(format!("create user namespace: {}", error_chain(&e))),
@@ -89,7 +90,7 @@ impl PodWorkers {
     }
 
     pub(super) fn swap_policy(&self) -> SwapPolicy<'_> {
-        let inner = &self.0;
+        let inner = &self.inner;
         SwapPolicy {
             config: inner.config.memory,
             machine: &inner.machine,
@@ -134,7 +135,7 @@ mod tests {
             matches!(ids[..], [Some(a), Some(b), None] if a != b),
             "{ids:?}"
         );
-        let metrics = &kubelet.workers.0.metrics;
+        let metrics = &kubelet.workers.inner.metrics;
         assert_eq!(metrics.started_user_namespaced_pods.get(), 2);
         assert_eq!(metrics.started_user_namespaced_pods_errors.get(), 0);
     }
@@ -150,7 +151,7 @@ mod tests {
             .wait_for(known::events(), "reported", is_reported)
             .await;
         assert!(kubelet.runtime.sandbox_runtime_handlers().is_empty());
-        let metrics = &kubelet.workers.0.metrics;
+        let metrics = &kubelet.workers.inner.metrics;
         assert!(metrics.started_user_namespaced_pods_errors.get() > 0);
         kubelet.runtime.enable_features();
         kubelet

@@ -14,11 +14,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 impl PodWorkers {
     /// Starts updating cpusets, if the node has the static CPU policy.
     pub(super) fn start_cpuset_reconciler(&self) {
-        if self.0.resource_manager.cpu_manager.is_none() {
+        if self.inner.resource_manager.cpu_manager.is_none() {
             return;
         }
-        let (workers, token) = (self.clone(), self.0.tasks.token().clone());
-        self.0.tasks.spawn("shared-cpus", async move {
+        let (workers, token) = (self.clone(), self.inner.tasks.token().clone());
+        self.inner.tasks.spawn("shared-cpus", async move {
             tokio::select! {
                 () = token.cancelled() => {}
                 () = workers.watch_shared_cpus() => {}
@@ -27,7 +27,7 @@ impl PodWorkers {
     }
 
     async fn watch_shared_cpus(&self) {
-        let mut changes = self.0.resource_manager.subscribe();
+        let mut changes = self.inner.resource_manager.subscribe();
         // The cpuset that was last set for each container, by container ID.
         let mut applied_cpusets: HashMap<String, String> = HashMap::new();
         loop {
@@ -47,7 +47,7 @@ impl PodWorkers {
         for active in self.active_pods() {
             for container in active.observed.running_containers() {
                 let uid = &active.pod.metadata.uid;
-                let (cpuset, is_shared) = self.0.resource_manager.cpus_of(uid, &container.name);
+                let (cpuset, is_shared) = self.inner.resource_manager.cpus_of(uid, &container.name);
                 let id = &container.id;
                 if !is_shared || applied_cpusets.get(id) == Some(&cpuset) {
                     cpusets.insert(id.clone(), cpuset);
@@ -61,7 +61,7 @@ impl PodWorkers {
                     container_id: id.clone(),
                     linux: Some(linux),
                 };
-                match self.0.runtime.update_container_resources(request).await {
+                match self.inner.runtime.update_container_resources(request).await {
                     Ok(_) => {
                         cpusets.insert(id.clone(), cpuset);
                     }

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(20);
 impl PodWorkers {
     /// Starts reading the manifests, and rereads them after each change.
     pub(super) fn run_static_pods(&self) {
-        let inner = &self.0;
+        let inner = &self.inner;
         let Some(dir) = inner.config.static_pods_path.clone() else {
             let start = &inner.static_pods.start_progress;
             return start.send_modify(|s| s.has_read_manifests = true);
@@ -59,7 +59,7 @@ impl PodWorkers {
     }
 
     async fn read_manifests(&self, dir: &Path, mut files: ManifestFiles) -> ManifestFiles {
-        let inner = &self.0;
+        let inner = &self.inner;
         let (path, node, now) = (
             dir.to_owned(),
             inner.config.node_name.clone(),
@@ -98,7 +98,7 @@ impl PodWorkers {
 
     /// Starts and terminates static pods to match the manifests.
     fn update_static_pods(&self, files: &ManifestFiles) {
-        let static_pods = &self.0.static_pods;
+        let static_pods = &self.inner.static_pods;
         let new = files.pods();
         let has_static_pods = !new.is_empty();
         let mut keys: BTreeSet<PodKey> = new.keys().cloned().collect();
@@ -115,7 +115,7 @@ impl PodWorkers {
 
     /// Starts all static pods, once the pods from before the kubelet's restart are known.
     pub(super) fn start_static_pods(&self) {
-        let static_pods = &self.0.static_pods;
+        let static_pods = &self.inner.static_pods;
         let is_first = static_pods.start_progress.send_if_modified(|s| {
             let is_first = !s.has_listed_runtime_pods;
             s.has_listed_runtime_pods = true;
@@ -133,7 +133,7 @@ impl PodWorkers {
     /// Starts or terminates the static pod of this name to match its manifest. A changed pod starts only after the old pod has terminated,
     /// because both can use the same host ports and files.
     pub(super) fn update_static_pod(&self, key: &PodKey) {
-        let inner = &self.0;
+        let inner = &self.inner;
         let (namespace, name) = (&*key.0, &*key.1);
         let desired = inner.static_pods.desired_pods.lock();
         let manifest = desired.get(key);
@@ -164,7 +164,7 @@ impl PodWorkers {
 
     /// Stores the status of a static pod, which is then copied to its mirror pod.
     pub(super) fn store_static_status(&self, state: &SharedPodState, pod: &Pod, status: Value) {
-        let inner = &self.0;
+        let inner = &self.inner;
         let mut new = PodStatus::deserialize(&status).unwrap_or_default();
         {
             let mut locked_state = state.lock();

@@ -39,7 +39,7 @@ impl PodWorkers {
                 continue;
             }
             let object_ref = || events::container_ref(pod, name);
-            let recorder = &self.0.recorder;
+            let recorder = &self.inner.recorder;
             let message = format!("Back-off pulling image \"{image}\"");
             recorder.normal(object_ref(), "BackOff", message.clone());
             recorder.warning(object_ref(), "Failed", "Error: ImagePullBackOff");
@@ -91,7 +91,7 @@ impl PodWorkers {
                     c.name, metadata.name, metadata.namespace, metadata.uid
                 );
                 let object_ref = events::container_ref(pod, &c.name);
-                self.0.recorder.warning(object_ref, "BackOff", message);
+                self.inner.recorder.warning(object_ref, "BackOff", message);
             }
             out.insert(c.name.clone(), restart_at);
         }
@@ -119,7 +119,7 @@ impl PodWorkers {
                 if is_final && !locked_state.status.is_final {
                     locked_state.status.is_final = true;
                     drop(locked_state);
-                    self.0.queue.add(uid);
+                    self.inner.queue.add(uid);
                 }
                 return;
             }
@@ -127,8 +127,8 @@ impl PodWorkers {
         }
         let (workers, state, pod) = (self.clone(), state.clone(), pod.clone());
         let task = format!("status-{}", pod.key());
-        self.0.tasks.spawn_transient(task, async move {
-            let result = patch_status(&workers.0.client, &pod, &status).await;
+        self.inner.tasks.spawn_transient(task, async move {
+            let result = patch_status(&workers.inner.client, &pod, &status).await;
             let mut delay = Duration::ZERO;
             {
                 let mut locked_state = state.lock();
@@ -153,10 +153,10 @@ impl PodWorkers {
                 }
             }
             if let Ok(object) = result {
-                workers.0.pods.assigned.observe_write(&object);
+                workers.inner.pods.assigned.observe_write(&object);
             }
             // The delay is explicit, because the next sync would reset the queue's own backoff.
-            workers.0.queue.add_after(uid, delay);
+            workers.inner.queue.add_after(uid, delay);
         });
     }
 }

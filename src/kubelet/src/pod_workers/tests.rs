@@ -67,7 +67,7 @@ async fn the_state_of_a_deleted_pod_is_removed() {
     kubelet
         .wait_for_status("p", "ran", |s| s["phase"] == "Running")
         .await;
-    let inner = &kubelet.workers.0;
+    let inner = &kubelet.workers.inner;
     let options = kontiki_reconcile::client::DeleteOptions::default();
     inner
         .client
@@ -201,7 +201,7 @@ async fn an_image_volume_is_mounted_until_the_pod_ends() {
     assert!(mount.expect("mounted").readonly);
     assert_eq!(kubelet.runtime.image_view_count(), 1);
     let options = kontiki_reconcile::client::DeleteOptions::default();
-    let client = &kubelet.workers.0.client;
+    let client = &kubelet.workers.inner.client;
     client
         .delete(known::pods(), "default", "p", &options)
         .await
@@ -350,7 +350,7 @@ async fn a_pod_is_deleted_without_the_backoff_of_its_set_up() {
     let volumes = json!([{"name": "v", "emptyDir": {"medium": "Tape"}}]);
     let mounts = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
     let uid = kubelet.put_pod("p", json!({"volumes": volumes}), &mounts);
-    let inner = &kubelet.workers.0;
+    let inner = &kubelet.workers.inner;
     let postpone_retry = || {
         let state = inner.states.get(&uid);
         state.is_some_and(|state| {

@@ -157,7 +157,7 @@ mod tests {
         std::fs::create_dir_all(volume).expect("created");
         let host = FakeStats::without_pressure();
         let used = |bytes| DiskUsage { bytes, inodes: 1 };
-        host.0.lock().directories = [("cache".into(), used(100)), ("c".into(), used(20))].into();
+        host.node.lock().directories = [("cache".into(), used(100)), ("c".into(), used(20))].into();
         let node = StatsSources {
             claims: Arc::default(),
             cgroups: Arc::new(FakeCgroups::default()),

@@ -72,7 +72,7 @@ impl CsiPlugin {
         tokens: Arc<TokenCache>,
     ) -> CsiPlugin {
         CsiPlugin {
-            layout: Layout(root),
+            layout: Layout { root },
             node_name,
             mounts,
             client,

@@ -23,13 +23,13 @@ const CONTAINERD_WITH_CDI: [u64; 3] = [1, 7, 2];
 impl PodWorkers {
     /// Starts to watch the DRA drivers, and requeues the pods with claims when the health of a device changes.
     pub(crate) fn run_dra(&self) {
-        let inner = &self.0;
+        let inner = &self.inner;
         inner.dra.drivers.start(&inner.tasks);
         let (workers, mut changes) = (self.clone(), inner.dra.drivers.health.subscribe());
         let requeue_on_changes = async move {
             while changes.changed().await.is_ok() {
-                for uid in workers.0.dra.pod_uids() {
-                    workers.0.queue.add(uid);
+                for uid in workers.inner.dra.pod_uids() {
+                    workers.inner.queue.add(uid);
                 }
                 tokio::time::sleep(HEALTH_INTERVAL_MIN).await;
             }
@@ -49,7 +49,7 @@ impl PodWorkers {
             return true;
         }
         let terminating = state.lock().terminating.clone();
-        let prepare = Box::pin(self.0.dra.prepare(pod));
+        let prepare = Box::pin(self.inner.dra.prepare(pod));
         let Some(result) = terminating.run_until_cancelled(prepare).await else {
             return false;
         };
@@ -58,7 +58,7 @@ impl PodWorkers {
             let message =
                 format!("Failed to prepare dynamic resources: prepare dynamic resources: {error}");
             let reason = "FailedPrepareDynamicResources";
-            self.0
+            self.inner
                 .recorder
                 .warning(events::pod_ref(pod), reason, message);
         }
@@ -66,7 +66,7 @@ impl PodWorkers {
     }
 
     pub(super) async fn unprepare_claims(&self, state: &Mutex<PodState>, pod: &Pod) {
-        let result = Box::pin(self.0.dra.unprepare(&pod.metadata.uid)).await;
+        let result = Box::pin(self.inner.dra.unprepare(&pod.metadata.uid)).await;
         self.record_pod_operation_result(state, &result, PREPARE_RETRY);
         if let Err(error) = result {
             tracing::warn!(
@@ -83,12 +83,12 @@ impl PodWorkers {
         pod: &Pod,
         container: &Container,
     ) -> Result<Vec<cri::CdiDevice>, String> {
-        let names = self.0.dra.cdi_devices(pod, container)?;
+        let names = self.inner.dra.cdi_devices(pod, container)?;
         if !names.is_empty() {
             let request = cri::VersionRequest {
                 version: "v1".into(),
             };
-            let runtime = self.0.runtime.version(request).await;
+            let runtime = self.inner.runtime.version(request).await;
             let runtime = runtime.map_err(|e| error_chain(&e))?;
             check_cdi(&runtime.runtime_name, &runtime.runtime_version)?;
         }

@@ -19,7 +19,7 @@ impl PodWorkers {
         self.record_pod_operation_result(state, &result, TERMINATION_RETRY);
         match result {
             Ok(()) => {
-                self.0.resource_manager.release(&metadata.uid);
+                self.inner.resource_manager.release(&metadata.uid);
                 self.update_burstable_cgroup(pod);
                 state.lock().setup = if is_deleted {
                     PodSetupState::Removed
@@ -38,7 +38,7 @@ impl PodWorkers {
     }
 
     async fn try_clean_up(&self, pod: &Pod, is_deleted: bool) -> Result<(), String> {
-        let (inner, metadata) = (&self.0, &pod.metadata);
+        let (inner, metadata) = (&self.inner, &pod.metadata);
         // The pod's directory is removed last: a restarted kubelet finds the leftovers of a pod through its directory.
         let groups = resources::pod_cgroup_candidates(&inner.config.cgroup_root, &metadata.uid);
         let removed = groups.iter().try_for_each(|g| inner.cgroups.remove(g));
@@ -79,7 +79,7 @@ impl PodWorkers {
             }),
             propagation_policy: None,
         };
-        let client = &self.0.client;
+        let client = &self.inner.client;
         let result = client
             .delete(known::pods(), &metadata.namespace, &metadata.name, &options)
             .await;

@@ -65,7 +65,7 @@ impl PodWorkers {
     ) -> Result<(), StartError> {
         for (volume, image) in images {
             let uid = &pod.metadata.uid;
-            let mounted = self.0.volumes.mount_image(uid, volume, &image.id).await;
+            let mounted = self.inner.volumes.mount_image(uid, volume, &image.id).await;
             mounted.map_err(|e| {
                 let error = error_chain(&e);
                 let message = format!("failed to mount the image of volume {volume:?}: {error}");
@@ -83,7 +83,7 @@ impl PodWorkers {
         image: &str,
         policy: PullPolicy,
     ) -> Result<cri::Image, StartError> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let failed = |event, reason, message: String| {
             inner
                 .recorder
@@ -165,7 +165,7 @@ impl PodWorkers {
         image: NamedImage<'_>,
         mut credentials: Vec<PullCredentials>,
     ) -> Result<cri::Image, PullError> {
-        let inner = &self.0;
+        let inner = &self.inner;
         if credentials.is_empty() {
             credentials.push(PullCredentials::None);
         }
@@ -210,7 +210,7 @@ impl PodWorkers {
         found: &cri::Image,
         credentials: &PullCredentials,
     ) {
-        let inner = &self.0;
+        let inner = &self.inner;
         let listed = inner.runtime.list_images(cri::ListImagesRequest::default());
         match listed.await {
             Ok(listed) => {
@@ -231,7 +231,7 @@ impl PodWorkers {
         pod: &Pod,
         image: &ImageReference<'_>,
     ) -> Vec<PullCredentials> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let secrets = pod.spec.image_pull_secrets.iter().map(|s| &s.name);
         let references = ConfigReferences {
             secrets: secrets.filter(|n| !n.is_empty()).cloned().collect(),

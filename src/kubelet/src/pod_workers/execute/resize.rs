@@ -31,8 +31,10 @@ impl PodWorkers {
         let result = self.try_resize(state, pod).await;
         let uid = &pod.metadata.uid;
         // The allocation is saved even after a failure, because some containers may have been resized.
-        self.0.allocations.save(uid, &self.0.volumes.pod_dir(uid));
-        let now = self.0.clock.now();
+        self.inner
+            .allocations
+            .save(uid, &self.inner.volumes.pod_dir(uid));
+        let now = self.inner.clock.now();
         let mut locked_state = state.lock();
         let resize = &mut locked_state.resize;
         let next = |_: &String| OperationFailure::next(resize.failure.as_ref(), now, RESIZE_RETRY);
@@ -41,7 +43,7 @@ impl PodWorkers {
     }
 
     async fn try_resize(&self, state: &Mutex<PodState>, pod: &Arc<Pod>) -> Result<(), String> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let uid = &pod.metadata.uid;
         let new = pod_limits(pod);
         let (observed, current) = {
@@ -91,7 +93,7 @@ impl PodWorkers {
         pod: &Pod,
         limits: CgroupLimits,
     ) -> Result<(), String> {
-        let inner = &self.0;
+        let inner = &self.inner;
         if state.lock().cgroup_limits.as_ref() == Some(&limits) {
             return Ok(());
         }
@@ -171,7 +173,7 @@ impl PodWorkers {
         let request = cri::ListContainerStatsRequest {
             filter: Some(filter),
         };
-        let response = self.0.runtime.list_container_stats(request).await;
+        let response = self.inner.runtime.list_container_stats(request).await;
         let stats =
             response.map_err(|e| format!("cannot read the memory usage: {}", error_chain(&e)))?;
         let memory = stats.stats.into_iter().find_map(|s| s.memory);

@@ -22,7 +22,7 @@ const HOSTNAME_BYTES_MAX: usize = 64;
 
 impl PodWorkers {
     pub(super) async fn create_sandbox(&self, state: &Mutex<PodState>, pod: &Pod, attempt: u32) {
-        let inner = &self.0;
+        let inner = &self.inner;
         if !self.prepare_claims(state, pod).await {
             return;
         }
@@ -57,7 +57,7 @@ impl PodWorkers {
         pod: &Pod,
         attempt: u32,
     ) -> Result<(), String> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let resolv_conf = fs::read_to_string(&inner.config.resolv_conf).unwrap_or_default();
         let resolver = sandbox_config::node_dns(&inner.config, &resolv_conf);
         for message in dns::limit_warnings(pod, &resolver) {
@@ -88,7 +88,7 @@ impl PodWorkers {
         let request = cri::StopPodSandboxRequest {
             pod_sandbox_id: id.clone(),
         };
-        let result = self.0.runtime.stop_pod_sandbox(request).await.map(drop);
+        let result = self.inner.runtime.stop_pod_sandbox(request).await.map(drop);
         log_retry(pod, "stop a sandbox", &result);
         if result.is_ok() {
             state.lock().runtime.released_sandboxes.insert(id);
@@ -101,7 +101,7 @@ impl PodWorkers {
         let request = cri::StopPodSandboxRequest {
             pod_sandbox_id: id.clone(),
         };
-        let result = self.0.runtime.stop_pod_sandbox(request).await.map(drop);
+        let result = self.inner.runtime.stop_pod_sandbox(request).await.map(drop);
         log_retry(pod, "release a sandbox", &result);
         delay_retry(&result).await;
         if result.is_ok() {
@@ -120,12 +120,16 @@ impl PodWorkers {
         let stop = cri::StopPodSandboxRequest {
             pod_sandbox_id: id.clone(),
         };
-        match self.0.runtime.stop_pod_sandbox(stop).await {
+        match self.inner.runtime.stop_pod_sandbox(stop).await {
             Err(e) if !e.is_not_found() => return Err(e),
             _ => {}
         }
         let remove = cri::RemovePodSandboxRequest { pod_sandbox_id: id };
-        self.0.runtime.remove_pod_sandbox(remove).await.map(drop)
+        self.inner
+            .runtime
+            .remove_pod_sandbox(remove)
+            .await
+            .map(drop)
     }
 }
 

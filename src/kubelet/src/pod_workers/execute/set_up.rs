@@ -37,12 +37,12 @@ impl PodWorkers {
             Ok(volume_paths) => {
                 state.lock().setup = PodSetupState::Ready {
                     volume_paths,
-                    refreshed_at: self.0.clock.now(),
+                    refreshed_at: self.inner.clock.now(),
                 };
             }
             Err(message) => {
                 let pod_ref = events::pod_ref(pod);
-                self.0.recorder.warning(pod_ref, "FailedMount", message);
+                self.inner.recorder.warning(pod_ref, "FailedMount", message);
             }
         }
     }
@@ -52,7 +52,7 @@ impl PodWorkers {
         state: &Mutex<PodState>,
         pod: &Arc<Pod>,
     ) -> Result<VolumePaths, String> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let metadata = &pod.metadata;
         // The pod's directory is created first: a restarted kubelet finds the leftovers of a deleted pod through it.
         let pod_dir = inner.volumes.pod_dir(&metadata.uid);
@@ -89,7 +89,7 @@ impl PodWorkers {
     }
 
     fn create_cgroup(&self, state: &Mutex<PodState>, pod: &Arc<Pod>) -> Result<(), String> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let apply = |path: &str, limits: &CgroupLimits| {
             inner
                 .cgroups
@@ -138,7 +138,7 @@ impl PodWorkers {
         if Qos::of(changed) != Qos::Burstable {
             return;
         }
-        let inner = &self.0;
+        let inner = &self.inner;
         let pods = inner.pods.list();
         let burstable = pods
             .iter()
@@ -163,7 +163,7 @@ impl PodWorkers {
         let terminating = {
             let mut locked_state = state.lock();
             if let PodSetupState::Ready { refreshed_at, .. } = &mut locked_state.setup {
-                *refreshed_at = self.0.clock.now();
+                *refreshed_at = self.inner.clock.now();
             }
             locked_state.terminating.clone()
         };
@@ -173,7 +173,7 @@ impl PodWorkers {
         };
         if let Err(error) = result {
             tracing::warn!(pod = pod.key(), error, "cannot update a pod's volumes");
-            self.0
+            self.inner
                 .recorder
                 .warning(events::pod_ref(pod), "FailedMount", error);
         }
@@ -185,7 +185,7 @@ impl PodWorkers {
         pod: &Pod,
         terminating: &CancellationToken,
     ) -> Result<(), String> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let pod = &*without_unused_volumes(pod);
         let references = ConfigReferences::from_volumes(pod);
         let objects = inner

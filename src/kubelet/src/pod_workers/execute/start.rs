@@ -91,7 +91,7 @@ impl PodWorkers {
         name: &str,
         planned: PlannedStart,
     ) {
-        let inner = &self.0;
+        let inner = &self.inner;
         let Some(container) = pod.container(name) else {
             return;
         };
@@ -131,7 +131,7 @@ impl PodWorkers {
     }
 
     fn record_start_failure(&self, state: &Mutex<PodState>, pod: &Pod, name: &str, e: StartError) {
-        let inner = &self.0;
+        let inner = &self.inner;
         let (retry, details) = match e.image {
             Some(_) if is_pull_failure(e.reason) => (PULL_RETRY, e.reason),
             Some(_) => (IMAGE_RETRY, e.reason),
@@ -165,7 +165,7 @@ impl PodWorkers {
         planned: PlannedStart,
         images: ContainerImages,
     ) -> Result<(), StartError> {
-        let (inner, attempt) = (&self.0, planned.attempt);
+        let (inner, attempt) = (&self.inner, planned.attempt);
         // Read before the new container exists: its predecessor decides whether this start counts as a restart after a crash.
         let (sandbox_attempt, ip, crashed_at) = {
             let locked_state = state.lock();
@@ -278,7 +278,7 @@ impl PodWorkers {
     /// Waits until the containers of the pod may use its network. Static pods do not wait, because NetworkPolicies come from the API
     /// server; the policies apply to them as soon as their mirror pods report their addresses.
     async fn admit_to_network(&self, state: &Mutex<PodState>, pod: &Pod) -> Result<(), StartError> {
-        let admission = self.0.config.network_admission.as_ref();
+        let admission = self.inner.config.network_admission.as_ref();
         let Some(admission) = admission.filter(|_| !pod.spec.host_network && !pod.is_static) else {
             return Ok(());
         };
@@ -296,7 +296,7 @@ impl PodWorkers {
         attempt: u32,
         image: cri::Image,
     ) -> Result<ContainerInputs, StartError> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let references = ConfigReferences::from_env(pod);
         let objects = inner
             .config_cache
@@ -376,7 +376,7 @@ impl PodWorkers {
         container: &Container,
         attempt: u32,
     ) -> Result<PathBuf, StartError> {
-        let pod_dir = self.0.volumes.pod_dir(&pod.metadata.uid);
+        let pod_dir = self.inner.volumes.pod_dir(&pod.metadata.uid);
         let dir = pod_dir
             .join(termination_message::DIR_NAME)
             .join(&container.name);
@@ -397,7 +397,7 @@ impl PodWorkers {
 
     /// Writes the pod's `/etc/hosts`. This is repeated for each container, because the pod's address can have changed.
     fn write_hosts_file(&self, pod: &Pod, ips: &[String]) -> Result<PathBuf, StartError> {
-        let inner = &self.0;
+        let inner = &self.inner;
         let node_hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
         let text = hosts_file::hosts_file(pod, ips, &inner.config.cluster_domain, &node_hosts);
         let path = inner
@@ -416,7 +416,7 @@ impl PodWorkers {
     /// Returns the environment variables for the Services in the pod's namespace, and always for `default/kubernetes`. Fails until the
     /// Services have been listed, except for static pods, which start without an API server.
     fn service_env(&self, pod: &Pod) -> Result<BTreeMap<String, String>, StartError> {
-        let inner = &self.0;
+        let inner = &self.inner;
         if !pod.is_static && !inner.services.has_synced() {
             return Err(config_error(
                 "services have not yet been read at least once, cannot construct envvars",

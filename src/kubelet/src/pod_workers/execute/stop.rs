@@ -45,7 +45,7 @@ impl PodWorkers {
         grace_seconds: i64,
         message: &str,
     ) {
-        let inner = &self.0;
+        let inner = &self.inner;
         let object_ref = || events::container_ref(pod, name);
         inner.recorder.normal(object_ref(), "Killing", message);
         let started = Instant::now();

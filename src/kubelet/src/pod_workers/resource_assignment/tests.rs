@@ -17,7 +17,7 @@ use crate::testing::kubelet::TestKubelet;
 use crate::testing::plugin::wait_until;
 
 fn root_dir(kubelet: &TestKubelet) -> PathBuf {
-    kubelet.workers.0.config.root_dir.clone()
+    kubelet.workers.inner.config.root_dir.clone()
 }
 
 fn container_with_gpus(count: u32) -> Value {

@@ -58,7 +58,7 @@ async fn the_burstable_class_has_the_cpu_weight_of_its_pods() {
     let options = kontiki_reconcile::client::DeleteOptions::default();
     let deletion = kubelet
         .workers
-        .0
+        .inner
         .client
         .delete(known::pods(), "default", "a", &options);
     deletion.await.expect("deleted");
@@ -74,7 +74,7 @@ async fn an_event_names_a_volume_that_cannot_be_updated() {
     kubelet
         .wait_for_status("p", "ran", |s| s["phase"] == "Running")
         .await;
-    let inner = &kubelet.workers.0;
+    let inner = &kubelet.workers.inner;
     let dir = inner
         .volumes
         .pod_dir(&uid)
@@ -109,7 +109,7 @@ async fn a_container_lost_by_the_runtime_runs_again_only_if_its_restart_policy_a
         let request = crate::cri::v1::RemoveContainerRequest {
             container_id: container.id,
         };
-        let removal = kubelet.workers.0.runtime.remove_container(request);
+        let removal = kubelet.workers.inner.runtime.remove_container(request);
         removal.await.expect("removed");
     }
     let has_failed = |s: &Value| {
@@ -190,7 +190,7 @@ async fn the_status_write_for_a_pod_that_is_not_found_backs_off() {
     });
     let uid = kubelet.put_pod("p", json!({}), &json!({}));
     let backs_off = || {
-        let state = kubelet.workers.0.states.get(&uid);
+        let state = kubelet.workers.inner.states.get(&uid);
         state.is_some_and(|s| s.lock().status.backoff.is_some())
     };
     wait_until("the status write backs off", backs_off).await;

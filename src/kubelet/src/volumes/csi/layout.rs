@@ -123,11 +123,13 @@ pub(super) struct PublishedPaths {
 
 /// The directories below the kubelet's root directory.
 #[derive(Clone, Debug)]
-pub(super) struct Layout(pub(super) RootDir);
+pub(super) struct Layout {
+    pub(super) root: RootDir,
+}
 
 impl Layout {
     fn plugin_dir(&self) -> PathBuf {
-        self.0.join("plugins/kubernetes.io/csi")
+        self.root.join("plugins/kubernetes.io/csi")
     }
 
     pub(super) fn staged_paths(&self, volume: &CsiVolume) -> StagedPaths {
@@ -164,7 +166,7 @@ impl Layout {
 
     fn pod_plugin_dir(&self, pod_uid: &str, is_block: bool) -> PathBuf {
         let volumes = if is_block { DEVICES_DIR } else { "volumes" };
-        let pod_dir = self.0.join("pods").join(pod_uid);
+        let pod_dir = self.root.join("pods").join(pod_uid);
         pod_dir.join(volumes).join(POD_PLUGIN_DIR)
     }
 
@@ -206,7 +208,7 @@ impl Layout {
     }
 
     fn has_pod_volume(&self, matches: impl Fn(&VolumeData) -> bool) -> bool {
-        dir_entry_names(&self.0.join("pods")).iter().any(|uid| {
+        dir_entry_names(&self.root.join("pods")).iter().any(|uid| {
             [false, true].into_iter().any(|is_block| {
                 self.pod_volume_names(uid, is_block).iter().any(|name| {
                     let dir = self.published_paths(uid, name, is_block).data_dir;

@@ -213,8 +213,8 @@ impl CsiPlugin {
             volume_id: volume.source.volume_handle.clone(),
             publish_context,
             staging_target_path: staging
-                .map_or_else(String::new, |s| self.layout.0.to_pod_path(&s)),
-            target_path: self.layout.0.to_pod_path(&target),
+                .map_or_else(String::new, |s| self.layout.root.to_pod_path(&s)),
+            target_path: self.layout.root.to_pod_path(&target),
             volume_capability: Some(volume.capability(
                 capabilities.has(Type::SingleNodeMultiWriter),
                 fs_group.filter(|_| capabilities.has(Type::VolumeMountGroup)),
@@ -292,10 +292,10 @@ impl CsiPlugin {
         let reference = volume.source.node_expand_secret_ref.as_ref();
         let request = v1::NodeExpandVolumeRequest {
             volume_id: volume.source.volume_handle.clone(),
-            volume_path: self.layout.0.to_pod_path(&paths.target),
+            volume_path: self.layout.root.to_pod_path(&paths.target),
             capacity_range: Some(v1::CapacityRange { required_bytes }),
             staging_target_path: staging
-                .map_or_else(String::new, |s| self.layout.0.to_pod_path(&s)),
+                .map_or_else(String::new, |s| self.layout.root.to_pod_path(&s)),
             volume_capability: Some(
                 volume.capability(capabilities.has(Type::SingleNodeMultiWriter), None),
             ),
@@ -318,7 +318,7 @@ impl CsiPlugin {
         }
         let request = v1::NodeGetVolumeStatsRequest {
             volume_id: volume.source.volume_handle.clone(),
-            volume_path: self.layout.0.to_pod_path(path),
+            volume_path: self.layout.root.to_pod_path(path),
             staging_target_path: String::new(),
         };
         let mut usage = VolumeUsage::default();
@@ -375,7 +375,7 @@ impl CsiPlugin {
         if data.is_published() {
             let request = v1::NodeUnpublishVolumeRequest {
                 volume_id: data.volume_handle,
-                target_path: self.layout.0.to_pod_path(&paths.target),
+                target_path: self.layout.root.to_pod_path(&paths.target),
             };
             let driver = self.drivers.get(&data.driver_name)?;
             driver.node_unpublish_volume(request).await?;

@@ -100,7 +100,7 @@ impl CsiPlugin {
         let request = v1::NodeStageVolumeRequest {
             volume_id: volume.source.volume_handle.clone(),
             publish_context: publish_context.clone(),
-            staging_target_path: self.layout.0.to_pod_path(&paths.staging),
+            staging_target_path: self.layout.root.to_pod_path(&paths.staging),
             volume_capability: Some(volume.capability(
                 capabilities.has(Type::SingleNodeMultiWriter),
                 fs_group.filter(|_| capabilities.has(Type::VolumeMountGroup)),
@@ -215,7 +215,7 @@ impl CsiPlugin {
                 if driver.capabilities().await?.has(Type::StageUnstageVolume) {
                     let request = v1::NodeUnstageVolumeRequest {
                         volume_id: data.volume_handle,
-                        staging_target_path: self.layout.0.to_pod_path(&paths.staging),
+                        staging_target_path: self.layout.root.to_pod_path(&paths.staging),
                     };
                     driver.node_unstage_volume(request).await?;
                 }
