@@ -3,7 +3,7 @@
 
 use kontiki_api::Quantity;
 
-use crate::pod::{Container, Pod, Qos};
+use crate::pod::{Container, ContainerLifetime, Pod, Qos};
 use crate::topology_manager::{Hint, NumaMask, ResourceNumaAffinity};
 
 mod topology;
@@ -94,7 +94,7 @@ impl CpuPool<'_> {
         &mut self,
         count: usize,
         hint: Hint,
-        is_init: bool,
+        lifetime: ContainerLifetime,
     ) -> Result<CpuSet, String> {
         let available = &self.free | &self.reusable;
         let mut aligned = available.clone();
@@ -119,10 +119,9 @@ impl CpuPool<'_> {
             )
         })?;
         self.free = &self.free - &chosen;
-        self.reusable = if is_init {
-            &self.reusable | &chosen
-        } else {
-            &self.reusable - &chosen
+        self.reusable = match lifetime {
+            ContainerLifetime::Init => &self.reusable | &chosen,
+            ContainerLifetime::LongRunning => &self.reusable - &chosen,
         };
         Ok(chosen)
     }
@@ -131,18 +130,19 @@ impl CpuPool<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pod::ContainerLifetime::{Init, LongRunning};
 
     #[test]
     fn whole_cpus_belong_to_one_container_after_the_init_containers() {
         let manager = CpuManager::new(CpuTopology::with_cores(4), 500);
         let mut pool = manager.pool_for_new_pod(&CpuSet::new());
-        let mut assign = |count, is_init| {
-            let assigned = pool.assign(count, Hint::default(), is_init);
+        let mut assign = |count, lifetime| {
+            let assigned = pool.assign(count, Hint::default(), lifetime);
             assigned.map(|cpus| format_cpuset(&cpus))
         };
-        assert_eq!(assign(1, true).as_deref(), Ok("1"));
-        assert_eq!(assign(2, false).as_deref(), Ok("1-2"));
-        let e = assign(2, false).expect_err("too few");
+        assert_eq!(assign(1, Init).as_deref(), Ok("1"));
+        assert_eq!(assign(2, LongRunning).as_deref(), Ok("1-2"));
+        let e = assign(2, LongRunning).expect_err("too few");
         assert!(e.ends_with("requested=2, available=1"), "{e}");
         assert_eq!(format_cpuset(&manager.shared_pool(&[1, 2].into())), "0,3");
     }

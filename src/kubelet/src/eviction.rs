@@ -37,7 +37,7 @@ use local_storage::Violation;
 use message::ContainerResourceUsage;
 use observe::{NodeSignals, SignalReader};
 use rank::Candidate;
-use tracker::{ThresholdTracker, thresholds_met};
+use tracker::{ThresholdTracker, thresholds_not_reclaimed};
 use usage::{PodUsageReader, WritableLayerUsage};
 
 /// How often the signals are read.
@@ -188,8 +188,7 @@ impl EvictionManager {
         }
         let thresholds = &self.workers.inner.config.eviction.thresholds;
         let observations = self.observe().await.observations;
-        let must_reclaim = true;
-        thresholds_met(thresholds, &observations, must_reclaim).is_empty()
+        thresholds_not_reclaimed(thresholds, &observations).is_empty()
     }
 
     /// Evicts the pod that ranks first for a resource.

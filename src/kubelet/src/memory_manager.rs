@@ -11,7 +11,7 @@ use std::path::Path;
 use kontiki_api::Quantity;
 use serde::{Deserialize, Serialize};
 
-use crate::pod::{Container, Pod, Qos};
+use crate::pod::{Container, ContainerLifetime, Pod, Qos};
 use crate::topology_manager::{Hint, NumaMask, hints};
 
 /// Bytes by NUMA node.
@@ -124,7 +124,7 @@ impl MemoryPool<'_> {
         &mut self,
         bytes: i64,
         hint: Hint,
-        is_init: bool,
+        lifetime: ContainerLifetime,
     ) -> Result<MemoryBlock, String> {
         let hinted_nodes = hint.nodes.unwrap_or_default();
         let all = self.hints(bytes).into_iter();
@@ -148,7 +148,10 @@ impl MemoryPool<'_> {
         let nodes = nodes.map_err(|step| format!("[memorymanager] failed to {step}"))?;
         let reusable = self.reusable_bytes.entry(nodes).or_default();
         let reused_bytes = bytes.min(*reusable);
-        *reusable += if is_init { bytes } else { 0 } - reused_bytes;
+        *reusable -= reused_bytes;
+        if lifetime == ContainerLifetime::Init {
+            *reusable += bytes;
+        }
         *self.used_bytes.entry(nodes).or_default() += bytes - reused_bytes;
         Ok(MemoryBlock {
             nodes,
@@ -161,6 +164,7 @@ impl MemoryPool<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pod::ContainerLifetime::{Init, LongRunning};
 
     fn nodes(block: Result<MemoryBlock, String>) -> Vec<u32> {
         block.expect("enough").nodes.nodes().collect()
@@ -170,7 +174,7 @@ mod tests {
     fn groups_of_nodes_do_not_overlap() {
         let allocatable = NodeMemory::from([(0, 10), (1, 10), (2, 10)]);
         let mut pool = MemoryPool::new(&allocatable, std::iter::empty());
-        let mut assign = |bytes| pool.assign(bytes, Hint::default(), false);
+        let mut assign = |bytes| pool.assign(bytes, Hint::default(), LongRunning);
         assert_eq!(nodes(assign(6)), [0]);
         assert_eq!(nodes(assign(12)), [1, 2], "node 0 is a group of its own");
         assert_eq!(nodes(assign(4)), [0]);
@@ -183,9 +187,9 @@ mod tests {
     fn the_memory_of_init_containers_is_counted_once() {
         let allocatable = NodeMemory::from([(0, 10)]);
         let mut pool = MemoryPool::new(&allocatable, std::iter::empty());
-        let containers = [(8, true), (6, true), (5, false), (4, false)];
-        let blocks = containers.map(|(bytes, is_init)| {
-            let assigned = pool.assign(bytes, Hint::default(), is_init);
+        let containers = [(8, Init), (6, Init), (5, LongRunning), (4, LongRunning)];
+        let blocks = containers.map(|(bytes, lifetime)| {
+            let assigned = pool.assign(bytes, Hint::default(), lifetime);
             assigned.expect("enough")
         });
         let next = MemoryPool::new(&allocatable, blocks.into_iter());
@@ -201,7 +205,7 @@ mod tests {
                 nodes,
                 is_preferred,
             };
-            MemoryPool::new(&allocatable, std::iter::empty()).assign(5, hint, false)
+            MemoryPool::new(&allocatable, std::iter::empty()).assign(5, hint, LongRunning)
         };
         assert_eq!(nodes(assign(false)), [0, 1]);
         let e = assign(true).expect_err("one node would do");

@@ -19,6 +19,7 @@ mod security_context;
 pub mod volume;
 
 pub use affinity::Affinity;
+pub(crate) use container::ContainerLifetime;
 pub use container::{
     Container, ContainerPort, EnvFrom, EnvVar, EnvVarSource, ExitCodes, FieldRef, FileKeyRef,
     KeyRef, OptionalReference, ResizePolicy, ResourceFieldRef, RestartRule,

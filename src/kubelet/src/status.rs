@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use crate::allocation::PodResources;
 
 use crate::pod::volume::VolumeMount;
-use crate::pod::{Container, ContainerStatusView, Pod, Qos, Resources};
+use crate::pod::{Container, ContainerLifetime, ContainerStatusView, Pod, Qos, Resources};
 use crate::pod_state::{PodState, PodWorkerState};
 use crate::prober::ProbeResults;
 use crate::runtime_features::PodRuntimeFeatures;
@@ -69,12 +69,12 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
     let init: Vec<Value> = spec
         .init_containers
         .iter()
-        .map(|c| container_status(input, c, !c.is_sidecar()))
+        .map(|c| container_status(input, c, ContainerLifetime::of_init_container(c)))
         .collect();
     let main: Vec<Value> = spec
         .containers
         .iter()
-        .map(|c| container_status(input, c, false))
+        .map(|c| container_status(input, c, ContainerLifetime::LongRunning))
         .collect();
     let ephemeral: Vec<Value> = spec
         .ephemeral_containers
@@ -288,7 +288,7 @@ fn waiting_state(input: &StatusInput<'_>, container: &Container) -> Value {
 }
 
 fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
-    let mut status = container_status(input, container, false);
+    let mut status = container_status(input, container, ContainerLifetime::LongRunning);
     status["ready"] = false.into();
     if let Some(status) = status.as_object_mut() {
         status.remove("resources");
@@ -336,8 +336,12 @@ fn is_restarted_despite_policy(
         && input.state.failure.is_none()
 }
 
-/// Computes a container's status. `is_init` is set for init containers other than sidecars; they are ready once they have succeeded.
-fn container_status(input: &StatusInput<'_>, container: &Container, is_init: bool) -> Value {
+/// Computes a container's status. Init containers other than sidecars are ready once they have succeeded.
+fn container_status(
+    input: &StatusInput<'_>,
+    container: &Container,
+    lifetime: ContainerLifetime,
+) -> Value {
     let latest = input
         .observed()
         .latest_container(&container.name)
@@ -412,6 +416,7 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
     let has_succeeded = latest.is_some_and(|s| {
         s.state == ContainerState::Exited && s.exit_code == 0 && !s.is_from_earlier_restart_round
     });
+    let is_init = lifetime == ContainerLifetime::Init;
     let ready = if is_init {
         has_succeeded
     } else {

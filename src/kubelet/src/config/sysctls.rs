@@ -26,6 +26,13 @@ pub struct NotNamespaced(String);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SysctlAllowlist(Vec<String>);
 
+/// The namespaces that a pod shares with the host.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HostNamespaces {
+    pub(crate) network: bool,
+    pub(crate) ipc: bool,
+}
+
 /// Converts a name to the dotted form. If slashes separate the parts, dots belong to a part, as in `net/ipv4/conf/eth0.7/rp_filter`.
 pub(crate) fn normalized(name: &str) -> String {
     if name.chars().find(|c| matches!(c, '.' | '/')) != Some('/') {
@@ -74,12 +81,7 @@ impl SysctlAllowlist {
     }
 
     /// Returns the reason why a pod must not set a sysctl, if any, given the namespaces that it shares with the host.
-    pub(crate) fn rejection_reason(
-        &self,
-        name: &str,
-        host_network: bool,
-        host_ipc: bool,
-    ) -> Option<String> {
+    pub(crate) fn rejection_reason(&self, name: &str, host: HostNamespaces) -> Option<String> {
         let name = normalized(name);
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(start) => name.starts_with(start),
@@ -90,9 +92,9 @@ impl SysctlAllowlist {
         }
         let kind = namespace(&name)?;
         let is_shared = if kind == "Net" {
-            host_network
+            host.network
         } else {
-            host_ipc
+            host.ipc
         };
         is_shared.then(|| format!("{name:?} not allowed with host {kind} enabled"))
     }
@@ -106,24 +108,31 @@ mod tests {
     fn only_listed_parameters_of_the_pods_own_namespaces_are_allowed() {
         let list = SysctlAllowlist::new(&["kernel.msg*".into(), "net/core/somaxconn".into()]);
         let list = list.expect("namespaced");
+        let isolated = HostNamespaces {
+            network: false,
+            ipc: false,
+        };
+        let host_network = HostNamespaces {
+            network: true,
+            ..isolated
+        };
         for name in [
             "kernel/shm_rmid_forced",
             "kernel.msgmax",
             "net.core.somaxconn",
         ] {
-            assert_eq!(list.rejection_reason(name, false, false), None, "{name}");
+            assert_eq!(list.rejection_reason(name, isolated), None, "{name}");
         }
         assert_eq!(
-            list.rejection_reason("kernel.shmmax", false, false)
-                .as_deref(),
+            list.rejection_reason("kernel.shmmax", isolated).as_deref(),
             Some(r#""kernel.shmmax" not allowlisted"#)
         );
         assert_eq!(
-            list.rejection_reason("net.ipv4.tcp_rmem", true, false)
+            list.rejection_reason("net.ipv4.tcp_rmem", host_network)
                 .as_deref(),
             Some(r#""net.ipv4.tcp_rmem" not allowed with host Net enabled"#)
         );
-        assert_eq!(list.rejection_reason("kernel.msgmax", true, false), None);
+        assert_eq!(list.rejection_reason("kernel.msgmax", host_network), None);
         assert!(SysctlAllowlist::new(&["kernel.*".into()]).is_err());
         assert_eq!(normalized("net/conf/eth0.7/x"), "net.conf.eth0/7.x");
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Devices;
+use crate::pod::ContainerLifetime;
 use crate::topology_manager::{Hint, NumaMask, ResourceNumaAffinity};
 
 /// Devices of one resource.
@@ -113,7 +114,7 @@ impl DevicePool {
         &mut self,
         choice: DeviceChoice,
         preferred: &[String],
-        is_init: bool,
+        lifetime: ContainerLifetime,
     ) -> DeviceIds {
         let (mut ids, mut candidates) = (choice.must_include, choice.candidates);
         let preferred: BTreeSet<&String> = preferred.iter().collect();
@@ -121,10 +122,9 @@ impl DevicePool {
         let missing = choice.count - ids.len();
         ids.extend(candidates.into_iter().take(missing));
         self.free = &self.free - &ids;
-        self.reusable = if is_init {
-            &self.reusable | &ids
-        } else {
-            &self.reusable - &ids
+        self.reusable = match lifetime {
+            ContainerLifetime::Init => &self.reusable | &ids,
+            ContainerLifetime::LongRunning => &self.reusable - &ids,
         };
         ids
     }
@@ -136,6 +136,7 @@ mod tests {
 
     use super::*;
     use crate::device_manager::Device;
+    use crate::pod::ContainerLifetime::{Init, LongRunning};
 
     /// `a` has no NUMA node, `b` and `c` are on node 0, `d` to `g` on node 1. `f` is assigned, and `g` is not healthy.
     fn pool() -> DevicePool {
@@ -151,14 +152,19 @@ mod tests {
         DevicePool::new(devices, &["f".to_owned()].into())
     }
 
-    fn assign(pool: &mut DevicePool, count: usize, preferred: &str, is_init: bool) -> String {
+    fn assign(
+        pool: &mut DevicePool,
+        count: usize,
+        preferred: &str,
+        lifetime: ContainerLifetime,
+    ) -> String {
         let hint = Hint {
             nodes: Some(NumaMask::of([1])),
             is_preferred: true,
         };
         let preferred: Vec<String> = preferred.chars().map(String::from).collect();
         match pool.choose("x/y", count, hint) {
-            Ok(choice) => String::from_iter(pool.assign(choice, &preferred, is_init)),
+            Ok(choice) => String::from_iter(pool.assign(choice, &preferred, lifetime)),
             Err(message) => message,
         }
     }
@@ -173,18 +179,18 @@ mod tests {
             (3, "a", "ade"),
             (5, "", "abcde"),
         ] {
-            assert_eq!(assign(&mut pool(), count, preferred, false), want);
+            assert_eq!(assign(&mut pool(), count, preferred, LongRunning), want);
         }
-        let error = assign(&mut pool(), 6, "", false);
+        let error = assign(&mut pool(), 6, "", LongRunning);
         assert!(error.ends_with("Requested: 6, Available: 5"), "{error}");
     }
 
     #[test]
     fn devices_of_init_containers_are_used_again_once() {
         let mut pool = pool();
-        assert_eq!(assign(&mut pool, 3, "c", true), "cde");
-        assert_eq!(assign(&mut pool, 1, "", true), "c");
-        assert_eq!(assign(&mut pool, 2, "a", false), "cd");
-        assert_eq!(assign(&mut pool, 2, "", false), "be");
+        assert_eq!(assign(&mut pool, 3, "c", Init), "cde");
+        assert_eq!(assign(&mut pool, 1, "", Init), "c");
+        assert_eq!(assign(&mut pool, 2, "a", LongRunning), "cd");
+        assert_eq!(assign(&mut pool, 2, "", LongRunning), "be");
     }
 }

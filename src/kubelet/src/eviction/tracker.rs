@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::config::threshold::{Pressure, Signal, Threshold};
+use crate::config::threshold::{Pressure, Signal, Threshold, ThresholdValue};
 
 /// The available amount and the capacity of a resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -39,24 +39,35 @@ pub struct ThresholdTracker {
     thresholds_to_enforce: Vec<Threshold>,
 }
 
-/// Returns the thresholds that the observations meet. With `must_reclaim`, a threshold is met until its minimum reclaim is reached.
-pub fn thresholds_met(
+/// Returns the thresholds that the observations meet.
+fn thresholds_met(thresholds: &[Threshold], observations: &Observations) -> Vec<Threshold> {
+    thresholds_met_with_margin(thresholds, observations, |_| None)
+}
+
+/// Returns the thresholds that the observations meet, or whose minimum reclaim is not reached yet.
+pub fn thresholds_not_reclaimed(
     thresholds: &[Threshold],
     observations: &Observations,
-    must_reclaim: bool,
 ) -> Vec<Threshold> {
-    let is_met = |t: &&Threshold| {
+    thresholds_met_with_margin(thresholds, observations, |t| t.min_reclaim)
+}
+
+fn thresholds_met_with_margin(
+    thresholds: &[Threshold],
+    observations: &Observations,
+    margin_of: impl Fn(&Threshold) -> Option<ThresholdValue>,
+) -> Vec<Threshold> {
+    let is_met = |t: &Threshold| {
         let Some(o) = observations.get(&t.signal) else {
             return false;
         };
-        let extra = t.min_reclaim.filter(|_| must_reclaim);
-        let extra = extra.map_or(0, |e| e.amount_for_capacity(o.capacity));
+        let margin = margin_of(t).map_or(0, |m| m.amount_for_capacity(o.capacity));
         t.value
             .amount_for_capacity(o.capacity)
-            .saturating_add(extra)
+            .saturating_add(margin)
             > o.available
     };
-    thresholds.iter().filter(is_met).copied().collect()
+    thresholds.iter().copied().filter(is_met).collect()
 }
 
 impl ThresholdTracker {
@@ -68,9 +79,9 @@ impl ThresholdTracker {
         observations: &Observations,
         now: Instant,
     ) -> Assessment {
-        let mut current = thresholds_met(thresholds, observations, false);
+        let mut current = thresholds_met(thresholds, observations);
         // A threshold that is being enforced stays met until its minimum reclaim is reached.
-        for t in thresholds_met(&self.thresholds_to_enforce, observations, true) {
+        for t in thresholds_not_reclaimed(&self.thresholds_to_enforce, observations) {
             if !current.contains(&t) {
                 current.push(t);
             }

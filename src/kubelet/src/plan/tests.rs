@@ -1,6 +1,6 @@
 //! Tests of the pod planner: each builds a pod and its state on the node, and checks the planned commands. No I/O.
 //!
-//! The fixture is built with `with_sandbox(id, attempt, ready)` and `with_container(name, attempt, state, exit_code)`, and plans at second 100.
+//! The fixture is built with `with_ready_sandbox(id, attempt)` and `with_container(name, attempt, state, exit_code)`, and plans at second 100.
 
 use serde_json::{Value, json};
 
@@ -62,16 +62,22 @@ impl PlanFixture {
         }
     }
 
-    fn with_sandbox(mut self, id: &str, attempt: u32, ready: bool) -> PlanFixture {
+    fn with_ready_sandbox(mut self, id: &str, attempt: u32) -> PlanFixture {
         let sandbox = SandboxStatus {
             id: id.into(),
             attempt,
-            ready,
+            ready: true,
             created_at: time_at(0),
             ips: vec!["10.244.0.2".into()],
         };
         self.state.runtime.observed.sandboxes.insert(0, sandbox);
         self
+    }
+
+    fn with_stopped_sandbox(self, id: &str, attempt: u32) -> PlanFixture {
+        let mut fixture = self.with_ready_sandbox(id, attempt);
+        fixture.observed().sandboxes[0].ready = false;
+        fixture
     }
 
     fn with_container(
@@ -172,7 +178,7 @@ fn a_new_pod_is_set_up_before_its_sandbox_and_containers() {
     case.state.operations.insert(Operation::Pod);
     assert_eq!(case.commands(), []);
     case.state.operations.clear();
-    let mut case = case.with_sandbox("s", 0, true);
+    let mut case = case.with_ready_sandbox("s", 0);
     assert_eq!(case.commands(), [start_command("web", 0)]);
     case.state.operations.insert(start_operation("web"));
     assert_eq!(case.commands(), []);
@@ -181,7 +187,7 @@ fn a_new_pod_is_set_up_before_its_sandbox_and_containers() {
 #[test]
 fn a_healthy_pod_is_left_alone() {
     let case = PlanFixture::with_pod(web_pod())
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Running, 0);
     assert_eq!(case.plan(), PodWorkerPlan::default());
 }
@@ -203,12 +209,12 @@ fn a_failed_set_up_is_retried_after_its_delay() {
 fn init_containers_run_one_after_the_other() {
     let spec =
         json!({"initContainers": [{"name": "a"}, {"name": "b"}], "containers": [{"name": "web"}]});
-    let case = PlanFixture::with_pod(pod(spec.clone())).with_sandbox("s", 0, true);
+    let case = PlanFixture::with_pod(pod(spec.clone())).with_ready_sandbox("s", 0);
     assert_eq!(case.commands(), [start_command("a", 0)]);
     let case = case.with_container("a", 0, ContainerState::Running, 0);
     assert_eq!(case.commands(), []);
     let case = PlanFixture::with_pod(pod(spec))
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("a", 0, ContainerState::Exited, 0);
     assert_eq!(case.commands(), [start_command("b", 0)]);
     let case = case.with_container("b", 0, ContainerState::Exited, 1);
@@ -225,7 +231,7 @@ fn init_containers_run_one_after_the_other() {
 fn a_failed_init_container_terminates_a_pod_with_restart_policy_never() {
     let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "a"}], "containers": [{"name": "web"}]});
     let case = PlanFixture::with_pod(pod(spec))
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("a", 0, ContainerState::Exited, 1);
     let plan = case.plan();
     assert!(plan.is_terminating());
@@ -239,7 +245,7 @@ fn sidecars_start_first_and_stop_last() {
         "containers": [{"name": "web"}], "terminationGracePeriodSeconds": 20,
     });
     let case = PlanFixture::with_pod(pod(spec))
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("side", 0, ContainerState::Running, 0);
     assert_eq!(case.commands(), [start_command("init", 0)]);
     let mut case = case
@@ -272,7 +278,7 @@ fn sidecars_start_first_and_stop_last() {
 #[test]
 fn crash_backoff_doubles_until_a_long_run_resets_it() {
     let mut case = PlanFixture::with_pod(web_pod())
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Exited, 1);
     assert_eq!(
         case.commands(),
@@ -314,7 +320,7 @@ fn restart_policies_decide_which_containers_are_restarted() {
     ] {
         let spec =
             json!({"restartPolicy": policy, "containers": [{"name": "web"}, {"name": "other"}]});
-        let case = PlanFixture::with_pod(pod(spec)).with_sandbox("s", 0, true);
+        let case = PlanFixture::with_pod(pod(spec)).with_ready_sandbox("s", 0);
         let case = case
             .with_container("web", 0, ContainerState::Exited, code)
             .with_container("other", 0, ContainerState::Running, 0);
@@ -326,11 +332,11 @@ fn restart_policies_decide_which_containers_are_restarted() {
 fn a_completed_pod_releases_its_network_and_volumes() {
     let spec = json!({"restartPolicy": "Never", "containers": [{"name": "web"}]});
     let case = PlanFixture::with_pod(pod(spec.clone()))
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Exited, 0);
     assert_eq!(case.commands(), [Command::StopSandbox { id: "s".into() }]);
     let mut case = PlanFixture::with_pod(pod(spec))
-        .with_sandbox("s", 0, false)
+        .with_stopped_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Exited, 0);
     let release = Command::ReleaseSandbox { id: "s".into() };
     assert_eq!(
@@ -346,7 +352,7 @@ fn a_completed_pod_releases_its_network_and_volumes() {
 #[test]
 fn a_failed_probe_or_a_new_image_stops_the_container() {
     let mut case = PlanFixture::with_pod(web_pod())
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Running, 0);
     let failed = Some(("liveness", Some(3)));
     case.probes.insert(
@@ -371,7 +377,7 @@ fn a_failed_probe_or_a_new_image_stops_the_container() {
     case.state.operations.insert(stop_operation("web", 3));
     assert_eq!(case.commands(), []);
     let mut case = PlanFixture::with_pod(web_pod())
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Running, 0);
     case.pod.spec.containers[0].image = "other".into();
     assert!(matches!(
@@ -386,10 +392,10 @@ fn a_failed_probe_or_a_new_image_stops_the_container() {
 #[test]
 fn an_unstarted_container_is_removed_from_a_sandbox_that_is_kept() {
     let case = PlanFixture::with_pod(web_pod())
-        .with_sandbox("old", 0, false)
+        .with_stopped_sandbox("old", 0)
         .with_container("web", 0, ContainerState::Exited, 1)
         .with_container("web", 1, ContainerState::Created, 0)
-        .with_sandbox("s", 1, true);
+        .with_ready_sandbox("s", 1);
     let removal = Command::RemoveContainer { id: "web-1".into() };
     assert!(case.commands().contains(&removal));
 }
@@ -397,19 +403,19 @@ fn an_unstarted_container_is_removed_from_a_sandbox_that_is_kept() {
 #[test]
 fn a_broken_sandbox_is_replaced_and_removed() {
     let case = PlanFixture::with_pod(web_pod())
-        .with_sandbox("old", 0, false)
+        .with_stopped_sandbox("old", 0)
         .with_container("web", 0, ContainerState::Running, 0);
     assert!(matches!(
         &case.commands()[..],
         [Command::StopContainer { .. }]
     ));
     let case = PlanFixture::with_pod(web_pod())
-        .with_sandbox("old", 0, false)
+        .with_stopped_sandbox("old", 0)
         .with_container("web", 0, ContainerState::Exited, 137);
     assert_eq!(case.commands(), [Command::CreateSandbox { attempt: 1 }]);
     // The old sandbox is kept as long as it holds the previous container.
     let old = || "old".to_owned();
-    let mut case = case.with_sandbox("s", 1, true);
+    let mut case = case.with_ready_sandbox("s", 1);
     assert_eq!(
         case.commands(),
         [
@@ -427,7 +433,7 @@ fn a_broken_sandbox_is_replaced_and_removed() {
 #[test]
 fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
     let mut case = PlanFixture::with_pod(web_pod())
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Running, 0);
     case.pod.metadata.deletion_timestamp = Some("now".into());
     case.pod.metadata.deletion_grace_period_seconds = Some(5);
@@ -469,7 +475,7 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
 #[test]
 fn without_a_pod_object_the_grace_period_comes_from_the_containers() {
     let mut case = PlanFixture::with_pod(web_pod())
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Running, 0);
     case.state.is_deleted = true;
     assert!(matches!(
@@ -501,14 +507,14 @@ fn attempts_continue_from_the_restart_count_in_the_status() {
 fn an_ephemeral_container_is_started_once() {
     let spec = json!({"containers": [{"name": "web"}], "ephemeralContainers": [{"name": "debug"}]});
     let case = PlanFixture::with_pod(pod(spec.clone()))
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Running, 0);
     assert_eq!(case.commands(), [start_command("debug", 0)]);
     let case = case.with_container("debug", 0, ContainerState::Exited, 1);
     assert_eq!(case.commands(), []);
     // The ephemeral container was removed with its sandbox, but the status still lists it.
     let mut case = PlanFixture::with_pod(pod(spec))
-        .with_sandbox("s", 1, true)
+        .with_ready_sandbox("s", 1)
         .with_container("web", 1, ContainerState::Running, 0);
     case.pod.status.ephemeral_container_statuses =
         serde_json::from_value(json!([{"name": "debug", "containerID": "x"}])).expect("read");
@@ -523,7 +529,7 @@ fn fixture_with_resize(policy: &str) -> PlanFixture {
         let c = json!({"name": "web", "resizePolicy": resize, "resources": resources});
         json!({"restartPolicy": "OnFailure", "containers": [c]})
     };
-    let mut c = PlanFixture::with_pod(pod(spec("1"))).with_sandbox("s", 0, true);
+    let mut c = PlanFixture::with_pod(pod(spec("1"))).with_ready_sandbox("s", 0);
     c = c.with_container("web", 0, ContainerState::Running, 0);
     c.pod = pod(spec("2"));
     c
@@ -573,7 +579,7 @@ fn a_resize_restarts_a_container_whose_policy_requires_it() {
 #[test]
 fn a_container_that_failed_its_probe_is_restarted_after_exit_code_zero() {
     let spec = json!({"restartPolicy": "OnFailure", "containers": [{"name": "web"}]});
-    let case = PlanFixture::with_pod(pod(spec)).with_sandbox("s", 0, true);
+    let case = PlanFixture::with_pod(pod(spec)).with_ready_sandbox("s", 0);
     let mut case = case.with_container("web", 0, ContainerState::Exited, 0);
     assert!(case.plan().is_terminating());
     case.observed().containers[0].restart_reason = Some(RestartReason::ProbeFailed);
@@ -582,7 +588,7 @@ fn a_container_that_failed_its_probe_is_restarted_after_exit_code_zero() {
 
 #[test]
 fn only_the_last_two_containers_of_a_name_are_kept() {
-    let case = PlanFixture::with_pod(web_pod()).with_sandbox("s", 0, true);
+    let case = PlanFixture::with_pod(web_pod()).with_ready_sandbox("s", 0);
     let case = case
         .with_container("web", 0, ContainerState::Exited, 1)
         .with_container("web", 1, ContainerState::Exited, 1)

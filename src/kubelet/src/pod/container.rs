@@ -8,6 +8,26 @@ use super::security_context::SecurityContext;
 use super::volume::{VolumeDevice, VolumeMount};
 use super::{JsonQuantity, Resources, RestartPolicy};
 
+/// Whether a container exits before the next one of its pod starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ContainerLifetime {
+    /// An init container other than a sidecar: it runs to completion first.
+    Init,
+    /// A sidecar, main or ephemeral container: it runs alongside the others.
+    LongRunning,
+}
+
+impl ContainerLifetime {
+    /// The lifetime of an entry of `initContainers`.
+    pub(crate) fn of_init_container(container: &Container) -> ContainerLifetime {
+        if container.is_sidecar() {
+            ContainerLifetime::LongRunning
+        } else {
+            ContainerLifetime::Init
+        }
+    }
+}
+
 /// `core/v1` Container.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

@@ -13,7 +13,7 @@ use crate::device_manager::{DeviceIds, DevicePlugin, DevicePool, Devices, Plugin
 use crate::memory_manager::MemoryPool;
 use crate::plugin_watcher::rpc_error;
 use crate::pod::resources::aggregate_over_containers;
-use crate::pod::{Container, Pod};
+use crate::pod::{Container, ContainerLifetime, Pod};
 use crate::pod_state::StatusReason;
 use crate::topology_manager::{Hint, merge};
 
@@ -193,10 +193,14 @@ impl ResourceManager {
         };
         let mut out = PodAssignment::default();
         for (index, c) in pod.all_containers().enumerate() {
-            let is_init = index < pod.spec.init_containers.len() && !c.is_sidecar();
+            let lifetime = if index < pod.spec.init_containers.len() {
+                ContainerLifetime::of_init_container(c)
+            } else {
+                ContainerLifetime::LongRunning
+            };
             let hint = pod_hint.map_or_else(|| self.select_numa_hint(&pools, pod, Some(c)), Ok)?;
             let chosen = self
-                .select_for_container(&mut pools, pod, c, hint, is_init)
+                .select_for_container(&mut pools, pod, c, hint, lifetime)
                 .await?;
             out.containers.insert(c.name.clone(), chosen);
             out.order.push(c.name.clone());
@@ -210,7 +214,7 @@ impl ResourceManager {
         pod: &Pod,
         container: &Container,
         hint: Hint,
-        is_init: bool,
+        lifetime: ContainerLifetime,
     ) -> Result<ContainerAssignment, AssignError> {
         let shortage = |cause: String| AssignError::Shortage(unexpected_admission_error(&cause));
         let mut out = ContainerAssignment::default();
@@ -231,7 +235,7 @@ impl ResourceManager {
                     .map_err(|e| AssignError::from_plugin_call(prefix, &e))?;
             }
             let devices = DeviceAssignment {
-                ids: pool.assign(choice, &preferred, is_init),
+                ids: pool.assign(choice, &preferred, lifetime),
                 response: None,
                 needs_pre_start: false,
             };
@@ -239,11 +243,11 @@ impl ResourceManager {
         }
         if let (Some(pool), Some(cpus)) = (&mut pools.cpus, count(self.cpu_request(pod, container)))
         {
-            out.cpus = pool.assign(cpus, hint, is_init).map_err(shortage)?;
+            out.cpus = pool.assign(cpus, hint, lifetime).map_err(shortage)?;
         }
         let bytes = self.memory_request(pod, container);
         if let Some(pool) = pools.memory.as_mut().filter(|_| bytes > 0) {
-            out.memory = Some(pool.assign(bytes, hint, is_init).map_err(shortage)?);
+            out.memory = Some(pool.assign(bytes, hint, lifetime).map_err(shortage)?);
         }
         Ok(out)
     }

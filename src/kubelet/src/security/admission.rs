@@ -1,6 +1,7 @@
 //! Rejects pods whose security context the node does not allow or cannot enforce, with upstream's reasons. No I/O.
 
 use crate::config::Config;
+use crate::config::sysctls::HostNamespaces;
 use crate::machine_info::MachineInfo;
 use crate::pod::Pod;
 use crate::pod_state::StatusReason;
@@ -18,12 +19,12 @@ pub(crate) fn rejection(
         Some(StatusReason { reason, message })
     };
     let spec = &pod.spec;
+    let host = HostNamespaces {
+        network: spec.host_network,
+        ipc: spec.host_ipc,
+    };
     let mut sysctls = spec.security_context.iter().flat_map(|s| &s.sysctls);
-    if let Some(why) = sysctls.find_map(|s| {
-        config
-            .sysctls
-            .rejection_reason(&s.name, spec.host_network, spec.host_ipc)
-    }) {
+    if let Some(why) = sysctls.find_map(|s| config.sysctls.rejection_reason(&s.name, host)) {
         return reject("SysctlForbidden", format!("forbidden sysctl: {why}"));
     }
     if pod.has_strict_supplemental_groups() && !features.supplemental_groups_policy {

@@ -254,13 +254,7 @@ impl Volumes {
         if let Err(e) = expanded.and(shared) {
             let name = &bound.volume.metadata.name;
             let e = e.with_step("NodeExpandVolume.NodeExpandVolume", name);
-            self.report_resize(
-                context.pod,
-                &bound,
-                true,
-                "VolumeResizeFailed",
-                &error_chain(&e),
-            );
+            self.report_resize_failure(context.pod, &bound, "VolumeResizeFailed", &error_chain(&e));
         }
         if let Some(local) = bound
             .volume
@@ -302,7 +296,7 @@ impl Volumes {
             let text = format!(
                 "MountVolume.NodeExpandVolume failed for volume {name:?} requested read-only file system"
             );
-            self.report_resize(pod, bound, true, "FileSystemResizeFailed", &text);
+            self.report_resize_failure(pod, bound, "FileSystemResizeFailed", &text);
             return Ok(());
         }
         if let Err(e) = self.expand_file_system(pod, volume, size.units()).await {
@@ -316,7 +310,7 @@ impl Volumes {
                 return Err(e);
             }
             let e = e.with_step("NodeExpandVolume.NodeExpandVolume", name);
-            self.report_resize(pod, bound, true, "VolumeResizeFailed", &error_chain(&e));
+            self.report_resize_failure(pod, bound, "VolumeResizeFailed", &error_chain(&e));
             return Ok(());
         }
         self.expanded_sizes.set(name, size);
@@ -371,27 +365,23 @@ impl Volumes {
             "MountVolume.NodeExpandVolume succeeded for volume {:?} {}",
             bound.volume.metadata.name, self.node_name
         );
-        self.report_resize(pod, bound, false, "FileSystemResizeSuccessful", &text);
-    }
-
-    /// Records an event about an expansion for both the pod and the claim.
-    fn report_resize(
-        &self,
-        pod: &Pod,
-        bound: &BoundClaim,
-        is_warning: bool,
-        reason: &str,
-        text: &str,
-    ) {
-        let claim = ObjectRef::new(known::persistentvolumeclaims(), &bound.claim.metadata);
-        for object in [events::pod_ref(pod), claim] {
-            if is_warning {
-                self.recorder.warning(object, reason, text);
-            } else {
-                self.recorder.normal(object, reason, text);
-            }
+        for object in pod_and_claim_refs(pod, bound) {
+            self.recorder
+                .normal(object, "FileSystemResizeSuccessful", text.as_str());
         }
     }
+
+    /// Records a warning about an expansion for both the pod and the claim.
+    fn report_resize_failure(&self, pod: &Pod, bound: &BoundClaim, reason: &str, text: &str) {
+        for object in pod_and_claim_refs(pod, bound) {
+            self.recorder.warning(object, reason, text);
+        }
+    }
+}
+
+fn pod_and_claim_refs(pod: &Pod, bound: &BoundClaim) -> [ObjectRef; 2] {
+    let claim = ObjectRef::new(known::persistentvolumeclaims(), &bound.claim.metadata);
+    [events::pod_ref(pod), claim]
 }
 
 fn text_of<'a>(condition: &'a Value, key: &str) -> &'a str {

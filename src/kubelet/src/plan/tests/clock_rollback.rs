@@ -1,13 +1,13 @@
 //! Tests that the pod planner does not wait for the old time after the system clock is set back. No I/O.
 //!
-//! The fixture is built with `with_sandbox(id, attempt, ready)` and `with_container(name, attempt, state, exit_code)`, and plans at second 100.
+//! The fixture is built with `with_ready_sandbox(id, attempt)` and `with_container(name, attempt, state, exit_code)`, and plans at second 100.
 
 use super::*;
 
 #[test]
 fn a_crashed_container_does_not_wait_for_a_clock_that_was_set_back() {
     let mut case = PlanFixture::with_pod(web_pod())
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Exited, 1);
     case.observed().containers[0].finished_at = Some(time_at(3700));
     let backoff = CrashBackoff::next(None, time_at(3690), time_at(3690));

@@ -1,6 +1,6 @@
 //! Tests of the pod planner: the order in which containers start, and the last steps of a termination. No I/O.
 //!
-//! The fixture is built with `with_sandbox(id, attempt, ready)` and `with_container(name, attempt, state, exit_code)`, and plans at second 100.
+//! The fixture is built with `with_ready_sandbox(id, attempt)` and `with_container(name, attempt, state, exit_code)`, and plans at second 100.
 
 use super::*;
 
@@ -9,7 +9,7 @@ fn containers_wait_for_the_post_start_hook_of_an_earlier_container() {
     let hook = json!({"postStart": {"exec": {"command": ["wait"]}}});
     let spec =
         json!({"containers": [{"name": "a"}, {"name": "proxy", "lifecycle": hook}, {"name": "b"}]});
-    let case = PlanFixture::with_pod(pod(spec)).with_sandbox("s", 0, true);
+    let case = PlanFixture::with_pod(pod(spec)).with_ready_sandbox("s", 0);
     assert_eq!(
         case.commands(),
         [start_command("a", 0), start_command("proxy", 0)]
@@ -27,7 +27,7 @@ fn containers_wait_for_the_post_start_hook_of_an_earlier_container() {
 fn a_shorter_grace_period_overrides_the_running_stop_of_a_sidecar() {
     let spec = json!({"initContainers": [{"name": "side", "restartPolicy": "Always"}], "containers": [{"name": "web"}]});
     let mut case = PlanFixture::with_pod(pod(spec))
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("side", 0, ContainerState::Running, 0);
     case.pod.metadata.deletion_timestamp = Some("now".into());
     case.state.worker_state = PodWorkerState::Terminating { since: time_at(90) };

@@ -1,6 +1,6 @@
 //! Tests of the pod planner for the restart rule action `RestartAllContainers`. Each such restart begins a new round of containers. No I/O.
 //!
-//! The fixture is built with `with_sandbox(id, attempt, ready)` and `with_container(name, attempt, state, exit_code)`.
+//! The fixture is built with `with_ready_sandbox(id, attempt)` and `with_container(name, attempt, state, exit_code)`.
 
 use super::*;
 use crate::restart_rounds::mark_containers_of_earlier_rounds;
@@ -29,7 +29,7 @@ fn all_containers_are_killed_and_start_again_with_the_init_containers() {
     let source = json!({"name": "source", "restartPolicy": "Never", "restartPolicyRules": [rule]});
     let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "init"}], "containers": [source, {"name": "other"}]});
     let mut case = PlanFixture::with_pod(pod(spec))
-        .with_sandbox("s", 0, true)
+        .with_ready_sandbox("s", 0)
         .with_container("init", 0, ContainerState::Exited, 0)
         .with_container("source", 0, ContainerState::Exited, 42)
         .with_container("other", 0, ContainerState::Running, 0);
