@@ -26,8 +26,17 @@ pub struct ProbeResults {
     pub started: bool,
     /// The readiness probe succeeds, or there is none.
     pub ready: bool,
-    /// The liveness or startup probe that has reached its failure threshold, and the grace period that it sets in seconds.
-    pub failed_probe: Option<(&'static str, Option<i64>)>,
+    /// The liveness or startup probe that has reached its failure threshold.
+    pub failed_probe: Option<FailedProbe>,
+}
+
+/// A probe whose failure restarts the container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FailedProbe {
+    /// `liveness` or `startup`, as events name it.
+    pub kind: &'static str,
+    /// The probe's `terminationGracePeriodSeconds`, which overrides the pod's.
+    pub grace_seconds: Option<i64>,
 }
 
 /// The probes of all containers of the node.

@@ -31,7 +31,7 @@ mod containers;
 pub(crate) use assign::AssignError;
 pub(crate) use checkpoint::ContainerAssignment;
 use checkpoint::{Checkpoint, CheckpointFile, PodAssignment};
-pub(crate) use containers::RunContainerOptions;
+pub(crate) use containers::{ContainerCpus, RunContainerOptions};
 
 /// The assignments of the node.
 pub(crate) struct ResourceManager {

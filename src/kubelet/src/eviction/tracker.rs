@@ -114,7 +114,6 @@ impl ThresholdTracker {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::threshold::ThresholdValue;
 
     const PERIOD: Duration = Duration::from_secs(300);
 

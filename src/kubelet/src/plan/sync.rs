@@ -272,9 +272,10 @@ fn stop_if_outdated(
 ) {
     let (name, grace) = (&container.name, input.pod.grace_seconds());
     let failed = input.probes.get(&status.id).and_then(|r| r.failed_probe);
-    let (message, grace, reason) = if let Some((probe, probe_grace)) = failed {
-        let message = format!("Container {name} failed {probe} probe, will be restarted");
-        let grace = probe_grace.unwrap_or(grace);
+    let (message, grace, reason) = if let Some(probe) = failed {
+        let kind = probe.kind;
+        let message = format!("Container {name} failed {kind} probe, will be restarted");
+        let grace = probe.grace_seconds.unwrap_or(grace);
         (message, grace, RestartReason::ProbeFailed)
     } else if status.hash != hash(container) {
         let message = format!("Container {name} definition changed, will be restarted");

@@ -9,6 +9,7 @@ use crate::container_config::hash;
 use crate::crash_backoff::CrashBackoff;
 use crate::pod::resources::pod_limits;
 use crate::pod_state::{ContainerFailures, OperationFailure, PodSetupState};
+use crate::prober::FailedProbe;
 use crate::runtime_status::SandboxStatus;
 use crate::volumes::VolumePaths;
 
@@ -354,7 +355,10 @@ fn a_failed_probe_or_a_new_image_stops_the_container() {
     let mut case = PlanFixture::with_pod(web_pod())
         .with_ready_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Running, 0);
-    let failed = Some(("liveness", Some(3)));
+    let failed = Some(FailedProbe {
+        kind: "liveness",
+        grace_seconds: Some(3),
+    });
     case.probes.insert(
         "web-0".into(),
         ProbeResults {

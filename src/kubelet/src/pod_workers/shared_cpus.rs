@@ -7,6 +7,7 @@ use kontiki_base::error_chain;
 
 use super::PodWorkers;
 use crate::cri::v1 as cri;
+use crate::resource_manager::ContainerCpus;
 
 /// The interval of the periodic check, which catches containers that started during a change or could not be updated.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -47,7 +48,8 @@ impl PodWorkers {
         for active in self.active_pods() {
             for container in active.observed.running_containers() {
                 let uid = &active.pod.metadata.uid;
-                let (cpuset, is_shared) = self.inner.resource_manager.cpus_of(uid, &container.name);
+                let ContainerCpus { cpuset, is_shared } =
+                    self.inner.resource_manager.cpus_of(uid, &container.name);
                 let id = &container.id;
                 if !is_shared || applied_cpusets.get(id) == Some(&cpuset) {
                     cpusets.insert(id.clone(), cpuset);

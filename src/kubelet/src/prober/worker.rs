@@ -8,7 +8,7 @@ use kontiki_base::CancellationToken;
 use rand::Rng;
 use tokio::time::Instant;
 
-use super::{ProbeResults, Prober};
+use super::{FailedProbe, ProbeResults, Prober};
 use crate::env::expand;
 use crate::events;
 use crate::pod::{Container, ExecAction, Pod, Probe};
@@ -91,7 +91,10 @@ impl ProbeWorker {
             let startup = self.probe_periodically("Startup", p, |r, success| {
                 r.started |= success;
                 if !success {
-                    r.failed_probe = Some(("startup", p.termination_grace_period_seconds));
+                    r.failed_probe = Some(FailedProbe {
+                        kind: "startup",
+                        grace_seconds: p.termination_grace_period_seconds,
+                    });
                 }
             });
             if self
@@ -113,7 +116,10 @@ impl ProbeWorker {
             if let Some(p) = &container.liveness_probe {
                 let liveness = self.probe_periodically("Liveness", p, |r, success| {
                     if !success {
-                        r.failed_probe = Some(("liveness", p.termination_grace_period_seconds));
+                        r.failed_probe = Some(FailedProbe {
+                            kind: "liveness",
+                            grace_seconds: p.termination_grace_period_seconds,
+                        });
                     }
                 });
                 self.terminating.run_until_cancelled(liveness).await;

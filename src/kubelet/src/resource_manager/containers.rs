@@ -13,6 +13,15 @@ use crate::device_manager::v1beta1::ContainerAllocateResponse;
 use crate::plugin_watcher::rpc_error;
 use crate::root_dir::RootDir;
 
+/// The CPUs that a container runs on.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ContainerCpus {
+    /// A cpuset list (`0-3,8`). It is empty without the static CPU manager policy.
+    pub(crate) cpuset: String,
+    /// Whether these are the CPUs of the shared pool, which changes as other pods come and go.
+    pub(crate) is_shared: bool,
+}
+
 /// The settings that a container needs to use its assigned resources. Of two entries with the same name or path, the first wins.
 #[derive(Debug, Default)]
 pub(crate) struct RunContainerOptions {
@@ -76,13 +85,15 @@ impl RunContainerOptions {
 }
 
 impl ResourceManager {
-    /// Returns the CPUs of a container as a cpuset list (`0-3,8`), and whether they are shared. The list is empty without the static CPU
-    /// manager policy.
-    pub(crate) fn cpus_of(&self, uid: &str, container: &str) -> (String, bool) {
+    /// Returns the CPUs of a container: its exclusive ones, or else the shared pool.
+    pub(crate) fn cpus_of(&self, uid: &str, container: &str) -> ContainerCpus {
         let pods = self.pods.lock();
         let assignment = pods.get(uid).and_then(|p| p.containers.get(container));
         if let Some(assignment) = assignment.filter(|c| !c.cpus.is_empty()) {
-            return (format_cpuset(&assignment.cpus), false);
+            return ContainerCpus {
+                cpuset: format_cpuset(&assignment.cpus),
+                is_shared: false,
+            };
         }
         let containers = pods.values().flat_map(|p| p.containers.values());
         let assigned: CpuSet = containers.flat_map(|c| &c.cpus).copied().collect();
@@ -90,7 +101,10 @@ impl ResourceManager {
             .cpu_manager
             .as_ref()
             .map(|all| all.shared_pool(&assigned));
-        (format_cpuset(&shared.unwrap_or_default()), true)
+        ContainerCpus {
+            cpuset: format_cpuset(&shared.unwrap_or_default()),
+            is_shared: true,
+        }
     }
 
     /// Calls the plugins that require `PreStartContainer`. Without such plugins a container can restart while its plugins
@@ -127,7 +141,7 @@ impl ResourceManager {
         let nodes = assignment.memory.iter().flat_map(|m| m.nodes.nodes());
         Ok(RunContainerOptions {
             responses,
-            cpuset_cpus: self.cpus_of(uid, container).0,
+            cpuset_cpus: self.cpus_of(uid, container).cpuset,
             cpuset_mems: format_cpuset(&nodes.collect()),
         })
     }

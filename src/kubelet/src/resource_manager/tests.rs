@@ -174,7 +174,11 @@ async fn a_rejected_pod_holds_nothing_and_reserved_memory_is_not_bound() {
         "0,3/0/"
     );
     manager.release("b");
-    assert_eq!(manager.cpus_of("c", "c"), ("0-3".to_owned(), true));
+    let shared_pool = ContainerCpus {
+        cpuset: "0-3".to_owned(),
+        is_shared: true,
+    };
+    assert_eq!(manager.cpus_of("c", "c"), shared_pool);
 }
 
 #[tokio::test]

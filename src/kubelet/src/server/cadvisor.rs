@@ -7,7 +7,7 @@ use std::path::Path;
 
 use kontiki_host::cgroups::IoUsage;
 
-use super::cgroup_usage::{CgroupSample, StatsSources, escape_label_value};
+use super::cgroup_usage::{CgroupSample, StatsSources, TrafficCounters, escape_label_value};
 use crate::host_stats::FileSystemStats;
 use crate::machine_info::MachineInfo;
 
@@ -144,6 +144,16 @@ const IO: [(&str, IoCounterReader); 4] = [
     ("container_fs_writes_total", |io| io.writes),
 ];
 
+/// Reads a counter of one direction of a network interface.
+type TrafficCounterReader = fn(&TrafficCounters) -> u64;
+
+const NETWORK: [(&str, TrafficCounterReader); 4] = [
+    ("bytes", |traffic| traffic.bytes),
+    ("packets", |traffic| traffic.packets),
+    ("errors", |traffic| traffic.errors),
+    ("packets_dropped", |traffic| traffic.dropped_packets),
+];
+
 /// Metrics in the text format of Prometheus.
 #[derive(Default)]
 struct MetricText(String);
@@ -217,9 +227,8 @@ impl MetricText {
         reason = "metrics are floating-point numbers"
     )]
     fn network(&mut self, groups: &[CgroupSample]) {
-        let counters = ["bytes", "packets", "errors", "packets_dropped"];
         for direction in ["receive", "transmit"] {
-            for (n, counter) in counters.into_iter().enumerate() {
+            for (counter, read) in NETWORK {
                 let name = format!("container_network_{direction}_{counter}_total");
                 self.add_type_line(&name, "counter");
                 for g in groups {
@@ -230,7 +239,7 @@ impl MetricText {
                             &i.transmitted
                         };
                         let labels = format_args!("{},interface=\"{}\"", g.labels, i.name);
-                        self.add_sample(&name, labels, values[n] as f64);
+                        self.add_sample(&name, labels, read(values) as f64);
                     }
                 }
             }

@@ -20,9 +20,25 @@ use crate::pod::resources::{kubepods_cgroup, pod_cgroup_candidates};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct InterfaceUsage {
     pub(super) name: String,
-    /// Bytes, packets, errors and drops.
-    pub(super) received: [u64; 4],
-    pub(super) transmitted: [u64; 4],
+    pub(super) received: TrafficCounters,
+    pub(super) transmitted: TrafficCounters,
+}
+
+/// The counters of one direction of a network interface.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct TrafficCounters {
+    pub(super) bytes: u64,
+    pub(super) packets: u64,
+    pub(super) errors: u64,
+    pub(super) dropped_packets: u64,
+}
+
+/// The names of the workload in a cgroup, escaped as label values. Those that do not apply to its scope are empty.
+#[derive(Clone, Debug, Default)]
+pub(super) struct CgroupOwner {
+    pub(super) container: String,
+    pub(super) namespace: String,
+    pub(super) pod: String,
 }
 
 /// The workload that a cgroup contains.
@@ -42,8 +58,7 @@ pub(super) struct CgroupSample {
     pub(super) scope: CgroupScope,
     /// The metric labels in cAdvisor's format, without braces.
     pub(super) labels: String,
-    /// Container, namespace and pod.
-    pub(super) container_namespace_pod: [String; 3],
+    pub(super) owner: CgroupOwner,
     pub(super) usage: CgroupUsage,
     pub(super) created_nanos: Option<i64>,
     pub(super) interfaces: Vec<InterfaceUsage>,
@@ -66,8 +81,7 @@ impl CgroupSample {
             CgroupScope::Container => label(CONTAINER_NAME_LABEL),
             _ => String::new(),
         };
-        let owner = [container, label(POD_NAMESPACE_LABEL), label(POD_NAME_LABEL)];
-        let [container, namespace, pod] = &owner;
+        let (namespace, pod) = (label(POD_NAMESPACE_LABEL), label(POD_NAME_LABEL));
         CgroupSample {
             scope,
             labels: format!(
@@ -76,7 +90,11 @@ impl CgroupSample {
                 escape_label_value(image),
                 escape_label_value(name),
             ),
-            container_namespace_pod: owner,
+            owner: CgroupOwner {
+                container,
+                namespace,
+                pod,
+            },
             usage,
             ..CgroupSample::default()
         }
@@ -109,7 +127,17 @@ fn parse_interfaces(text: &str) -> Vec<InterfaceUsage> {
             .split_whitespace()
             .map_while(|v| v.parse().ok())
             .collect();
-        let counters = |from: usize| values.get(from..from + 4)?.try_into().ok();
+        let counters = |from: usize| {
+            let &[bytes, packets, errors, dropped_packets, ..] = values.get(from..)? else {
+                return None;
+            };
+            Some(TrafficCounters {
+                bytes,
+                packets,
+                errors,
+                dropped_packets,
+            })
+        };
         let name = name.trim();
         (name != "lo").then_some(InterfaceUsage {
             name: name.to_owned(),
@@ -311,8 +339,18 @@ mod tests {
                     eth0: 428 10 1 2 0 0 0 0 591 6 3 4 0 0 0 0\n";
         let want = InterfaceUsage {
             name: "eth0".into(),
-            received: [428, 10, 1, 2],
-            transmitted: [591, 6, 3, 4],
+            received: TrafficCounters {
+                bytes: 428,
+                packets: 10,
+                errors: 1,
+                dropped_packets: 2,
+            },
+            transmitted: TrafficCounters {
+                bytes: 591,
+                packets: 6,
+                errors: 3,
+                dropped_packets: 4,
+            },
         };
         assert_eq!(parse_interfaces(text), [want]);
     }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::cgroup_usage::{CgroupSample, CgroupScope};
+use super::cgroup_usage::{CgroupOwner, CgroupSample, CgroupScope};
 use super::stats::{NodeUsage, seconds};
 
 /// Reads the value of a metric.
@@ -40,7 +40,11 @@ pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String 
         ));
         write(format_args!("# TYPE container_{name} {kind}\n"));
         for g in groups_in(CgroupScope::Container) {
-            let [container, namespace, pod] = &g.container_namespace_pod;
+            let CgroupOwner {
+                container,
+                namespace,
+                pod,
+            } = &g.owner;
             write(format_args!(
                 "container_{name}{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\"}} {} {time_ms}\n",
                 value(g)
@@ -48,7 +52,7 @@ pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String 
         }
         write(format_args!("# TYPE pod_{name} {kind}\n"));
         for g in groups_in(CgroupScope::Pod) {
-            let [_, namespace, pod] = &g.container_namespace_pod;
+            let CgroupOwner { namespace, pod, .. } = &g.owner;
             write(format_args!(
                 "pod_{name}{{namespace=\"{namespace}\",pod=\"{pod}\"}} {} {time_ms}\n",
                 value(g)
@@ -57,7 +61,11 @@ pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String 
     }
     write(format_args!("# TYPE container_swap_limit_bytes gauge\n"));
     for g in groups_in(CgroupScope::Container) {
-        let [container, namespace, pod] = &g.container_namespace_pod;
+        let CgroupOwner {
+            container,
+            namespace,
+            pod,
+        } = &g.owner;
         if let Some(limit) = g.usage.swap_limit_bytes {
             write(format_args!(
                 "container_swap_limit_bytes{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\"}} {limit} {time_ms}\n"
@@ -66,7 +74,11 @@ pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String 
     }
     write(format_args!("# TYPE container_start_time_seconds gauge\n"));
     for g in groups_in(CgroupScope::Container) {
-        let [container, namespace, pod] = &g.container_namespace_pod;
+        let CgroupOwner {
+            container,
+            namespace,
+            pod,
+        } = &g.owner;
         let nanos = u64::try_from(g.created_nanos.unwrap_or(0)).unwrap_or(0);
         write(format_args!(
             "container_start_time_seconds{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\"}} {}\n",

@@ -22,9 +22,8 @@ fn swap(time: &Value, used_bytes: u64, limit_bytes: Option<u64>) -> Value {
 }
 
 fn interface(interface: &InterfaceUsage) -> Value {
-    let ([rx_bytes, _, rx_errors, _], [tx_bytes, _, tx_errors, _]) =
-        (interface.received, interface.transmitted);
-    json!({"name": interface.name, "rxBytes": rx_bytes, "rxErrors": rx_errors, "txBytes": tx_bytes, "txErrors": tx_errors})
+    let (rx, tx) = (interface.received, interface.transmitted);
+    json!({"name": interface.name, "rxBytes": rx.bytes, "rxErrors": rx.errors, "txBytes": tx.bytes, "txErrors": tx.errors})
 }
 
 fn items<'a>(v: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
@@ -53,10 +52,10 @@ pub(super) fn add_cgroup_stats(
         |group: &CgroupSample| swap(&time, group.usage.swap_bytes, group.usage.swap_limit_bytes);
     for pod in items(summary, "pods") {
         let [namespace, name] = ["namespace", "name"].map(|k| text(pod, &["podRef", k]).to_owned());
-        for group in groups.iter().filter(|group| {
-            group.container_namespace_pod[1] == namespace
-                && group.container_namespace_pod[2] == name
-        }) {
+        for group in groups
+            .iter()
+            .filter(|group| group.owner.namespace == namespace && group.owner.pod == name)
+        {
             match (group.scope, group.interfaces.first()) {
                 (CgroupScope::Pod, _) => {
                     pod["swap"] = swap_of(group);
@@ -70,8 +69,7 @@ pub(super) fn add_cgroup_stats(
                     pod["network"] = network;
                 }
                 (CgroupScope::Container, _) => {
-                    for c in items(pod, "containers")
-                        .filter(|c| c["name"] == group.container_namespace_pod[0])
+                    for c in items(pod, "containers").filter(|c| c["name"] == group.owner.container)
                     {
                         c["swap"] = swap_of(group);
                     }
@@ -147,6 +145,7 @@ mod tests {
     use super::*;
     use crate::host_stats::FakeStats;
     use crate::machine_info::MachineInfo;
+    use crate::server::cgroup_usage::CgroupOwner;
 
     #[test]
     fn the_summary_has_the_swap_and_disk_usage_of_a_pod() {
@@ -169,7 +168,11 @@ mod tests {
         };
         let container = CgroupSample {
             scope: CgroupScope::Container,
-            container_namespace_pod: ["c", "n", "p"].map(str::to_owned),
+            owner: CgroupOwner {
+                container: "c".into(),
+                namespace: "n".into(),
+                pod: "p".into(),
+            },
             usage: CgroupUsage {
                 swap_bytes: 4,
                 swap_limit_bytes: Some(10),
