@@ -286,7 +286,9 @@ impl NamespaceController {
         };
         self.delete_all(known::pods(), namespace, &mut remaining_content)
             .await;
-        if remaining_content.objects_by_resource.is_empty() {
+        // After a failure the pods may not have been counted, and may still run.
+        if remaining_content.failures.is_empty() && remaining_content.objects_by_resource.is_empty()
+        {
             let definitions = self.definitions.list();
             let custom = definitions
                 .iter()

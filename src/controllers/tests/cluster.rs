@@ -9,7 +9,7 @@ use kontiki_api::{Resource, interned};
 use kontiki_base::Tasks;
 use kontiki_controllers::Config;
 use kontiki_reconcile::fake::FakeApi;
-use kontiki_reconcile::{Client, DeleteOptions};
+use kontiki_reconcile::{CallError, Client, DeleteOptions};
 use serde_json::{Value, json};
 
 use fixture::start_controllers;
@@ -187,6 +187,40 @@ async fn pods_of_a_namespace_are_deleted_before_other_content() {
     fake.wait_for(known::namespaces(), "gone", <[Value]>::is_empty)
         .await;
     assert!(fake.objects(known::configmaps()).is_empty());
+    tasks.stop().await;
+}
+
+#[tokio::test]
+async fn other_content_is_kept_while_the_pods_of_a_namespace_cannot_be_listed() {
+    let fake = FakeApi::default();
+    fake.put(known::namespaces(), json!({"metadata": {"name": "x"}}));
+    for resource in [known::pods(), known::secrets()] {
+        fake.put(
+            resource,
+            json!({"metadata": {"namespace": "x", "name": "a"}}),
+        );
+    }
+    fake.fail_list_when(|resource, params| {
+        (resource.plural == "pods" && params.namespace == "x").then(|| CallError::Unavailable {
+            reason: "timeout".into(),
+            maybe_executed: false,
+        })
+    });
+    let (tasks, client) = start(&fake, &["namespace"]);
+    client
+        .delete(known::namespaces(), "", "x", &DeleteOptions::default())
+        .await
+        .expect("deleted");
+    fake.wait_for(known::namespaces(), "show the failure", |n| {
+        let conditions = n[0]["status"]["conditions"].as_array();
+        conditions.is_some_and(|c| c.iter().any(|c| c["reason"] == "ContentDeletionFailed"))
+    })
+    .await;
+    assert_eq!(fake.objects(known::secrets()).len(), 1);
+    fake.fail_list_when(|_, _| None);
+    fake.wait_for(known::namespaces(), "gone", <[Value]>::is_empty)
+        .await;
+    assert!(fake.objects(known::secrets()).is_empty());
     tasks.stop().await;
 }
 

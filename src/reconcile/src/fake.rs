@@ -28,6 +28,8 @@ use crate::api::{
 type Key = (&'static str, &'static str, String, String);
 /// Decides whether a request fails, like a reactor of the fake client in client-go.
 type Reactor = Box<dyn Fn(&Request) -> Option<CallError> + Send>;
+/// Decides whether a list fails.
+type ListReactor = Box<dyn Fn(&Resource, &ListParams) -> Option<CallError> + Send>;
 
 struct Change {
     revision: u64,
@@ -46,6 +48,7 @@ struct FakeState {
     history: VecDeque<Change>,
     requests: Vec<Request>,
     reactor: Option<Reactor>,
+    list_reactor: Option<ListReactor>,
     /// Versions that are no longer served.
     unserved: Vec<&'static Resource>,
     /// The delay before each call takes effect.
@@ -87,6 +90,7 @@ impl FakeApi {
             history: VecDeque::new(),
             requests: Vec::new(),
             reactor: None,
+            list_reactor: None,
             unserved: Vec::new(),
             latency: Duration::ZERO,
         };
@@ -106,6 +110,14 @@ impl FakeApi {
     /// Calls `reactor` before each call. If it returns an error, the call fails with it.
     pub fn fail_when(&self, reactor: impl Fn(&Request) -> Option<CallError> + Send + 'static) {
         self.state.lock().reactor = Some(Box::new(reactor));
+    }
+
+    /// Calls `reactor` before each list. If it returns an error, the list fails with it.
+    pub fn fail_list_when(
+        &self,
+        reactor: impl Fn(&Resource, &ListParams) -> Option<CallError> + Send + 'static,
+    ) {
+        self.state.lock().list_reactor = Some(Box::new(reactor));
     }
 
     /// Delays each call, so that the calls of concurrent workers overlap.
@@ -474,6 +486,13 @@ impl Api for FakeApi {
             &params.field_selector,
         )?;
         let state = self.state.lock();
+        if let Some(e) = state
+            .list_reactor
+            .as_ref()
+            .and_then(|reactor| reactor(resource, &params))
+        {
+            return Err(e);
+        }
         state.check_served(resource)?;
         let start: usize = if params.continue_token.is_empty() {
             0
