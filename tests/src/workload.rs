@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::history::{
-    Call, Event, EventType, History, Operation, Outcome, Segment, Version, WatchHistory,
+    Call, Event, History, Operation, Outcome, Segment, Version, WatchEventType, WatchHistory,
 };
 
 /// The namespace of the workload's objects.
@@ -519,9 +519,9 @@ impl WorkloadState {
         };
         while let Some(event) = events.next().await {
             let (change, bytes) = match event {
-                WatchEvent::Added(b) => (EventType::Added, b),
-                WatchEvent::Modified(b) => (EventType::Modified, b),
-                WatchEvent::Deleted(b) => (EventType::Deleted, b),
+                WatchEvent::Added(b) => (WatchEventType::Added, b),
+                WatchEvent::Modified(b) => (WatchEventType::Modified, b),
+                WatchEvent::Deleted(b) => (WatchEventType::Deleted, b),
                 WatchEvent::Bookmark(revision) => {
                     let revision = revision.parse().unwrap_or(0);
                     self.update_segment(n, |s| s.to = s.to.max(revision));

@@ -15,8 +15,8 @@ use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
 use kontiki_base::Clock;
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue,
-    run,
+    Action, CallError, Client, Event, EventRecorder, EventType, Informer, ObjectRef, Reconciler,
+    WorkQueue, run,
 };
 use parking_lot::Mutex;
 use serde_json::json;
@@ -298,10 +298,9 @@ impl AttachDetachController {
                 if newly_attached.contains(&*unique_volume_name(&desired_volume.volume)) {
                     let name = &desired_volume.volume.metadata.name;
                     let text = format!("AttachVolume.Attach succeeded for volume {name:?} ");
-                    let is_warning = false;
                     self.record_pod_events(
                         desired_volume,
-                        is_warning,
+                        EventType::Normal,
                         "SuccessfulAttachVolume",
                         &text,
                     );
@@ -400,8 +399,12 @@ impl AttachDetachController {
         }
         for (name, (desired_volume, text)) in &current {
             if last_warnings.get(*name) != Some(text) {
-                let is_warning = true;
-                self.record_pod_events(desired_volume, is_warning, "FailedAttachVolume", text);
+                self.record_pod_events(
+                    desired_volume,
+                    EventType::Warning,
+                    "FailedAttachVolume",
+                    text,
+                );
             }
         }
         let texts = current
@@ -413,17 +416,13 @@ impl AttachDetachController {
     fn record_pod_events(
         &self,
         desired_volume: &DesiredVolume,
-        is_warning: bool,
+        event_type: EventType,
         reason: &str,
         text: &str,
     ) {
         for pod in &desired_volume.pods {
             let pod_ref = ObjectRef::new(known::pods(), &pod.metadata);
-            if is_warning {
-                self.recorder.warning(pod_ref, reason, text);
-            } else {
-                self.recorder.normal(pod_ref, reason, text);
-            }
+            self.recorder.record(pod_ref, event_type, reason, text);
         }
     }
 }

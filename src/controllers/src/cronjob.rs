@@ -82,12 +82,9 @@ impl Reconciler<Key> for CronJobController {
         let jobs = self.jobs.by_index(BY_CONTROLLER, &cron_job.metadata.uid);
         let mut plan = plan::plan(&cron_job, &jobs, self.context.clock.now());
         let object_ref = || ObjectRef::new(known::cronjobs(), &cron_job.metadata);
-        for (is_warning, reason, message) in std::mem::take(&mut plan.events) {
-            if is_warning {
-                self.recorder.warning(object_ref(), reason, message);
-            } else {
-                self.recorder.normal(object_ref(), reason, message);
-            }
+        for (event_type, reason, message) in std::mem::take(&mut plan.events) {
+            self.recorder
+                .record(object_ref(), event_type, reason, message);
         }
         for job in &plan.delete {
             self.delete_job(&cron_job, job).await?;

@@ -16,8 +16,8 @@ use kontiki_api::local_volumes;
 use kontiki_api::well_known::NO_PROVISIONER;
 use kontiki_reconcile::volumes::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue,
-    run,
+    Action, CallError, Client, Event, EventRecorder, EventType, Informer, ObjectRef, Reconciler,
+    WorkQueue, run,
 };
 use serde_json::{Value, json};
 
@@ -33,9 +33,6 @@ const NAME: &str = "persistentvolume-controller";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// How often a claim that waits for its data source is reconciled.
 const SOURCE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The two types of events, as values of `is_warning`.
-const WARNING: bool = true;
-const NORMAL: bool = false;
 
 struct VolumeBinder {
     claims: Informer<PersistentVolumeClaim>,
@@ -137,16 +134,12 @@ impl VolumeBinder {
     fn record_claim_event(
         &self,
         claim: &PersistentVolumeClaim,
-        is_warning: bool,
+        event_type: EventType,
         reason: &str,
         text: &str,
     ) {
         let claim_ref = ObjectRef::new(known::persistentvolumeclaims(), &claim.metadata);
-        if is_warning {
-            self.recorder.warning(claim_ref, reason, text);
-        } else {
-            self.recorder.normal(claim_ref, reason, text);
-        }
+        self.recorder.record(claim_ref, event_type, reason, text);
     }
 
     async fn sync_claim(&self, claim: &PersistentVolumeClaim) -> Result<(), CallError> {
@@ -173,7 +166,7 @@ impl VolumeBinder {
                 .as_ref()
                 .and_then(|v| named_volume_refusal(v, claim));
             if let Some((reason, text)) = &refusal {
-                self.record_claim_event(claim, WARNING, reason, text);
+                self.record_claim_event(claim, EventType::Warning, reason, text);
             }
             named_volume.filter(|_| refusal.is_none())
         };
@@ -197,11 +190,11 @@ impl VolumeBinder {
                 }
                 let text =
                     "no persistent volumes available for this claim and no storage class is set";
-                self.record_claim_event(claim, NORMAL, "FailedBinding", text);
+                self.record_claim_event(claim, EventType::Normal, "FailedBinding", text);
             }
             None => {
                 let text = format!("storageclass.storage.k8s.io {:?} not found", claim.class());
-                self.record_claim_event(claim, WARNING, "ProvisioningFailed", &text);
+                self.record_claim_event(claim, EventType::Warning, "ProvisioningFailed", &text);
             }
             Some(class) if class.provisioner == local_volumes::PROVISIONER => {
                 self.provision_local_volume(claim, &class).await?;
@@ -211,7 +204,7 @@ impl VolumeBinder {
             }
             Some(class) if class.provisioner == NO_PROVISIONER => {
                 let text = "no volume plugin matched name: kubernetes.io/no-provisioner";
-                self.record_claim_event(claim, WARNING, "ProvisioningFailed", text);
+                self.record_claim_event(claim, EventType::Warning, "ProvisioningFailed", text);
             }
             Some(class) => {
                 self.request_external_provisioning(claim, &class.provisioner)
@@ -223,7 +216,7 @@ impl VolumeBinder {
 
     fn record_waiting_for_consumer(&self, claim: &PersistentVolumeClaim) {
         let text = "waiting for first consumer to be created before binding";
-        self.record_claim_event(claim, NORMAL, "WaitForFirstConsumer", text);
+        self.record_claim_event(claim, EventType::Normal, "WaitForFirstConsumer", text);
     }
 
     /// A bound claim stays bound to its volume. If the volume is lost, the claim's phase becomes `Lost`.
@@ -249,7 +242,7 @@ impl VolumeBinder {
         if claim.status.phase != "Lost" {
             self.set_claim_status(claim, &json!({"phase": "Lost"}))
                 .await?;
-            self.record_claim_event(claim, WARNING, reason, text);
+            self.record_claim_event(claim, EventType::Warning, reason, text);
         }
         Ok(())
     }

@@ -80,10 +80,28 @@ impl ObjectRef {
     }
 }
 
+/// The `type` of an Event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum EventType {
+    /// Something happened as intended.
+    Normal,
+    /// Something failed, or may need attention.
+    Warning,
+}
+
+impl EventType {
+    fn as_str(self) -> &'static str {
+        match self {
+            EventType::Normal => "Normal",
+            EventType::Warning => "Warning",
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct RecordedEvent {
     involved_object: ObjectRef,
-    event_type: &'static str,
+    event_type: EventType,
     reason: String,
     message: String,
     action: String,
@@ -133,45 +151,39 @@ impl EventRecorder {
 
     /// Records an Event of type `Normal`.
     pub fn normal(&self, about: ObjectRef, reason: &str, message: impl Into<String>) {
-        self.record(about, "Normal", reason, message.into(), "");
+        self.record(about, EventType::Normal, reason, message);
     }
 
     /// Records an Event of type `Warning`.
     pub fn warning(&self, about: ObjectRef, reason: &str, message: impl Into<String>) {
-        self.record(about, "Warning", reason, message.into(), "");
+        self.record(about, EventType::Warning, reason, message);
     }
 
-    /// Records an Event with an `action`, of type `Normal` if `is_normal` is set, else `Warning`.
+    /// Records an Event of this type.
+    pub fn record(
+        &self,
+        about: ObjectRef,
+        event_type: EventType,
+        reason: &str,
+        message: impl Into<String>,
+    ) {
+        self.record_with_action(about, event_type, reason, "", message);
+    }
+
+    /// Records an Event with an `action`, such as `Binding`. An empty action is left out.
     pub fn record_with_action(
         &self,
         about: ObjectRef,
-        is_normal: bool,
+        event_type: EventType,
         reason: &str,
         action: &str,
         message: impl Into<String>,
     ) {
-        self.record(
-            about,
-            if is_normal { "Normal" } else { "Warning" },
-            reason,
-            message.into(),
-            action,
-        );
-    }
-
-    fn record(
-        &self,
-        about: ObjectRef,
-        kind: &'static str,
-        reason: &str,
-        message: String,
-        action: &str,
-    ) {
         let event = RecordedEvent {
             involved_object: about,
-            event_type: kind,
+            event_type,
             reason: reason.to_owned(),
-            message,
+            message: message.into(),
             action: action.to_owned(),
         };
         if let Err(e) = self.0.try_send(event) {
@@ -330,7 +342,7 @@ fn event_object(event: &RecordedEvent, component: &str, host: &str, now: Timesta
     }
     let mut object = json!({
         "apiVersion": "v1", "kind": "Event",
-        "involvedObject": involved, "reason": event.reason, "message": event.message, "type": event.event_type,
+        "involvedObject": involved, "reason": event.reason, "message": event.message, "type": event.event_type.as_str(),
         "source": source, "count": 1,
         "firstTimestamp": object::time_text(now), "lastTimestamp": object::time_text(now),
         "reportingComponent": component, "reportingInstance": host,

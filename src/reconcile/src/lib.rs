@@ -30,7 +30,7 @@ pub use api::{
 pub use change_tracker::ChangeTracker;
 pub use client::{Client, DeleteOptions, Preconditions};
 pub use controller::{Action, Reconciler, run};
-pub use events::{EventRecorder, ObjectRef};
+pub use events::{EventRecorder, EventType, ObjectRef};
 pub use informer::{Event, Informer, Selection, View};
 pub use shared_informer_factory::SharedInformerFactory;
 pub use work_queue::WorkQueue;

@@ -16,7 +16,7 @@ use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_base::{CancellationToken, Clock, Tasks, error_chain};
 use kontiki_reconcile::devices::ResourceClaim;
-use kontiki_reconcile::{Client, EventRecorder, Informer, ObjectRef, View};
+use kontiki_reconcile::{Client, EventRecorder, EventType, Informer, ObjectRef, View};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
@@ -275,10 +275,9 @@ impl SchedulingLoop {
                 self.metrics.record_attempt("scheduled", started.elapsed());
                 let text = format!("Successfully assigned {} to {node}", meta.key());
                 let regarding = ObjectRef::new(known::pods(), meta);
-                let is_normal = true;
                 self.recorder.record_with_action(
                     regarding,
-                    is_normal,
+                    EventType::Normal,
                     "Scheduled",
                     "Binding",
                     text,
@@ -345,10 +344,9 @@ impl SchedulingLoop {
         let preemption_message = preemption.as_ref().err().map_or("", |e| e.message.as_str());
         let message = fit_error.message_with_deallocation(deallocation, preemption_message);
         tracing::debug!(pod = pod.metadata.key(), message, "the pod fits on no node");
-        let is_normal = false;
         self.recorder.record_with_action(
             ObjectRef::new(known::pods(), &pod.metadata),
-            is_normal,
+            EventType::Warning,
             "FailedScheduling",
             "Scheduling",
             truncated(&message),

@@ -9,7 +9,7 @@ use super::{Call, History, Outcome, Violation};
 
 /// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum EventType {
+pub enum WatchEventType {
     /// The object was created.
     Added,
     /// The object was updated.
@@ -24,7 +24,7 @@ pub struct Event {
     /// The object's revision.
     pub revision: u64,
     /// The type.
-    pub change: EventType,
+    pub change: WatchEventType,
     /// The object's name.
     pub key: String,
     /// The object's value, or the last one if it was deleted.
@@ -96,8 +96,8 @@ fn merge_events(history: &History, report: &mut dyn FnMut(String)) -> BTreeMap<u
     }
     for o in &history.operations {
         let (Outcome::Done(Some(revision)), change, value) = (match o.call {
-            Call::Create { value, outcome } => (outcome, EventType::Added, value),
-            Call::Update { value, outcome, .. } => (outcome, EventType::Modified, value),
+            Call::Create { value, outcome } => (outcome, WatchEventType::Added, value),
+            Call::Update { value, outcome, .. } => (outcome, WatchEventType::Modified, value),
             Call::Read(_) | Call::Delete { .. } => continue,
         }) else {
             continue;
@@ -165,10 +165,10 @@ fn check_against_writes(
     for e in merged.values() {
         let before = replayed.get(e.key.as_str()).map(|(value, _)| *value);
         let expected = match (e.change, writes.get(&e.value)) {
-            (EventType::Deleted, _) => before == Some(e.value),
+            (WatchEventType::Deleted, _) => before == Some(e.value),
             (_, Some(call)) if call.outcome() == Outcome::Refused => false,
-            (EventType::Added, Some(Call::Create { .. })) => before.is_none(),
-            (EventType::Modified, Some(Call::Update { from, .. })) => before == Some(*from),
+            (WatchEventType::Added, Some(Call::Create { .. })) => before.is_none(),
+            (WatchEventType::Modified, Some(Call::Update { from, .. })) => before == Some(*from),
             _ => false,
         };
         if !expected {
@@ -177,7 +177,7 @@ fn check_against_writes(
                 writes.get(&e.value)
             ));
         }
-        if e.change == EventType::Deleted {
+        if e.change == WatchEventType::Deleted {
             replayed.remove(e.key.as_str());
         } else {
             replayed.insert(&e.key, (e.value, e.revision));
@@ -204,7 +204,7 @@ mod tests {
     use super::super::{Operation, Version};
     use super::*;
 
-    fn event(revision: u64, change: EventType, value: u64) -> Event {
+    fn event(revision: u64, change: WatchEventType, value: u64) -> Event {
         Event {
             revision,
             change,
@@ -227,10 +227,10 @@ mod tests {
     /// An object that is created, updated by a call without an answer, deleted, and created again, with two watchers.
     fn valid_history() -> History {
         let events = [
-            event(11, EventType::Added, 1),
-            event(12, EventType::Modified, 2),
-            event(14, EventType::Deleted, 2),
-            event(15, EventType::Added, 3),
+            event(11, WatchEventType::Added, 1),
+            event(12, WatchEventType::Modified, 2),
+            event(14, WatchEventType::Deleted, 2),
+            event(15, WatchEventType::Added, 3),
         ];
         let watched = |name: &str, from: u64| WatchHistory {
             name: name.to_owned(),

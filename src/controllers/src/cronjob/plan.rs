@@ -7,6 +7,7 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::cron::Schedule;
 use kontiki_api::object::time_text;
+use kontiki_reconcile::EventType;
 
 use crate::views::{CronJob, CronJobStatus, Job};
 
@@ -14,9 +15,6 @@ use crate::views::{CronJob, CronJobStatus, Job};
 const NEXT_SCHEDULE_DELTA: Duration = Duration::from_millis(100);
 /// A warning is recorded if more starts than this were missed.
 const MISSED_STARTS_MAX: i64 = 100;
-/// The two types of events, as values of `is_warning`.
-const WARNING: bool = true;
-const NORMAL: bool = false;
 
 /// The writes and events for one CronJob.
 #[derive(Debug, Default)]
@@ -27,8 +25,8 @@ pub(super) struct CronJobPlan {
     pub(super) delete: Vec<Arc<Job>>,
     /// The scheduled time of the Job to create.
     pub(super) create: Option<Timestamp>,
-    /// Events: whether it is a warning, the reason, and the message.
-    pub(super) events: Vec<(bool, &'static str, String)>,
+    /// Events: the type, the reason, and the message.
+    pub(super) events: Vec<(EventType, &'static str, String)>,
     pub(super) requeue_after: Option<Duration>,
 }
 
@@ -85,8 +83,13 @@ fn finished_beyond_history(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job
 }
 
 impl CronJobPlan {
-    fn add_event(&mut self, is_warning: bool, reason: &'static str, message: impl Into<String>) {
-        self.events.push((is_warning, reason, message.into()));
+    fn add_event(
+        &mut self,
+        event_type: EventType,
+        reason: &'static str,
+        message: impl Into<String>,
+    ) {
+        self.events.push((event_type, reason, message.into()));
     }
 
     /// Removes finished and deleted Jobs from `status.active`.
@@ -98,11 +101,11 @@ impl CronJobPlan {
             match job.map(|j| j.finished_condition()) {
                 None => {
                     let message = format!("Active job went missing: {name}");
-                    self.add_event(NORMAL, "MissingJob", message);
+                    self.add_event(EventType::Normal, "MissingJob", message);
                 }
                 Some(Some(c)) => {
                     let message = format!("Saw completed job: {name}, condition: {}", c.kind);
-                    self.add_event(NORMAL, "SawCompletedJob", message);
+                    self.add_event(EventType::Normal, "SawCompletedJob", message);
                 }
                 Some(None) => self.status.active.push(reference),
             }
@@ -114,7 +117,7 @@ impl CronJobPlan {
                     let name = &job.metadata.name;
                     let message =
                         format!("Saw a job that the controller did not create or forgot: {name}");
-                    self.add_event(WARNING, "UnexpectedJob", message);
+                    self.add_event(EventType::Warning, "UnexpectedJob", message);
                 }
                 Some(c) if c.kind == "Complete" => {
                     let completed = &job.status.completion_time;
@@ -135,7 +138,7 @@ impl CronJobPlan {
             Err(e) => {
                 let name = spec.time_zone.as_deref().unwrap_or_default();
                 return self.add_event(
-                    WARNING,
+                    EventType::Warning,
                     "UnknownTimeZone",
                     format!("invalid timeZone: {name:?}: {e}"),
                 );
@@ -145,7 +148,7 @@ impl CronJobPlan {
             Ok(schedule) => schedule,
             Err(e) => {
                 let message = format!("unparseable schedule: {:?} : {e}", spec.schedule);
-                return self.add_event(WARNING, "UnparseableSchedule", message);
+                return self.add_event(EventType::Warning, "UnparseableSchedule", message);
             }
         };
         let Some(next) = schedule.next(now, &zone) else {
@@ -153,7 +156,7 @@ impl CronJobPlan {
                 "invalid schedule: {} : it never matches a future time",
                 spec.schedule
             );
-            return self.add_event(WARNING, "InvalidSchedule", message);
+            return self.add_event(EventType::Warning, "InvalidSchedule", message);
         };
         let until_next = Duration::try_from(next.duration_since(now)).unwrap_or_default();
         self.requeue_after = Some(until_next + NEXT_SCHEDULE_DELTA);
@@ -163,13 +166,13 @@ impl CronJobPlan {
         };
         if missed > MISSED_STARTS_MAX {
             let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-            self.add_event(WARNING, "TooManyMissedTimes", message);
+            self.add_event(EventType::Warning, "TooManyMissedTimes", message);
         }
         let deadline = spec.starting_deadline_seconds;
         if deadline.is_some_and(|d| now.duration_since(scheduled).as_secs() > d) {
             let time = scheduled.strftime("%a, %d %b %Y %H:%M:%S +0000");
             let message = format!("Missed scheduled time to start a job: {time}");
-            return self.add_event(WARNING, "MissSchedule", message);
+            return self.add_event(EventType::Warning, "MissSchedule", message);
         }
         let name = job_name(cron_job, scheduled);
         let is_started = self.status.active.iter().any(|a| a.name == name)
@@ -179,7 +182,7 @@ impl CronJobPlan {
         }
         if spec.concurrency_policy == "Forbid" && !self.status.active.is_empty() {
             let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
-            return self.add_event(NORMAL, "JobAlreadyActive", message);
+            return self.add_event(EventType::Normal, "JobAlreadyActive", message);
         }
         if spec.concurrency_policy == "Replace" {
             let replaced = std::mem::take(&mut self.status.active);

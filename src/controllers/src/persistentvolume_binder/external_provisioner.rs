@@ -1,9 +1,9 @@
 //! Delegates the provisioning of a PersistentVolumeClaim to an external provisioner, such as a CSI driver, by annotating the claim.
 
-use kontiki_reconcile::CallError;
+use kontiki_reconcile::{CallError, EventType};
 use serde_json::{Value, json};
 
-use super::{NORMAL, VolumeBinder};
+use super::VolumeBinder;
 use crate::views::PersistentVolumeClaim;
 
 /// The annotations of a claim that name the provisioner of its volume.
@@ -34,7 +34,7 @@ impl VolumeBinder {
         let text = format!(
             "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
         );
-        self.record_claim_event(claim, NORMAL, "ExternalProvisioning", &text);
+        self.record_claim_event(claim, EventType::Normal, "ExternalProvisioning", &text);
         Ok(())
     }
 }

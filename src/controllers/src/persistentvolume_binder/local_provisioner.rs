@@ -3,11 +3,11 @@
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_api::well_known::HOSTNAME_LABEL;
-use kontiki_reconcile::CallError;
 use kontiki_reconcile::volumes::SELECTED_NODE;
+use kontiki_reconcile::{CallError, EventType};
 use serde_json::json;
 
-use super::{NORMAL, PROVISIONED_BY, VolumeBinder, WARNING};
+use super::{PROVISIONED_BY, VolumeBinder};
 use crate::local_volume_requests::VOLUME_NODE_ANNOTATION;
 use crate::views::{PersistentVolumeClaim, StorageClass};
 
@@ -30,8 +30,9 @@ impl VolumeBinder {
         claim: &PersistentVolumeClaim,
         class: &StorageClass,
     ) -> Result<(), CallError> {
-        let report_failure =
-            |text: &str| self.record_claim_event(claim, WARNING, "ProvisioningFailed", text);
+        let report_failure = |text: &str| {
+            self.record_claim_event(claim, EventType::Warning, "ProvisioningFailed", text);
+        };
         let spec = &claim.spec;
         if spec.volume_mode.as_deref() == Some("Block") {
             report_failure("local volumes have a file system; they cannot be block devices");
@@ -62,7 +63,7 @@ impl VolumeBinder {
             },
             (None, Some(_)) => {
                 let text = "Assuming an external populator will provision the volume";
-                self.record_claim_event(claim, NORMAL, "Provisioning", text);
+                self.record_claim_event(claim, EventType::Normal, "Provisioning", text);
                 return Ok(());
             }
             (None, None) => None,
@@ -133,7 +134,7 @@ impl VolumeBinder {
                 // The watch event of the volume triggers the copy of its data, if any, and the binding of the claim.
                 self.volumes.observe_write(&created);
                 let text = format!("Successfully provisioned volume {name}");
-                self.record_claim_event(claim, NORMAL, "ProvisioningSucceeded", &text);
+                self.record_claim_event(claim, EventType::Normal, "ProvisioningSucceeded", &text);
                 Ok(())
             }
             Err(e) if e.is_already_exists() => Ok(()),

@@ -3,11 +3,11 @@
 
 use kontiki_api::Quantity;
 use kontiki_api::local_volumes::{PROVISIONER, SOURCE_NODE};
-use kontiki_reconcile::CallError;
 use kontiki_reconcile::volumes::{DataSource, SELECTED_NODE};
+use kontiki_reconcile::{CallError, EventType};
 use serde_json::json;
 
-use super::{VolumeBinder, WARNING};
+use super::VolumeBinder;
 use crate::local_volume_requests::local_volume_node;
 use crate::views::{PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotContent, split_handle};
 
@@ -49,7 +49,7 @@ impl VolumeBinder {
                 "failed to provision volume: the {} {} {why}",
                 source.kind, source.name
             );
-            self.record_claim_event(claim, WARNING, "ProvisioningFailed", &text);
+            self.record_claim_event(claim, EventType::Warning, "ProvisioningFailed", &text);
         });
         let node = found.as_ref().ok().map(|s| s.node.as_str());
         let selected = claim.selected_node();

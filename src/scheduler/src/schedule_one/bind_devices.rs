@@ -9,7 +9,7 @@ use std::time::Duration;
 use kontiki_api::catalogue::known;
 use kontiki_base::error_chain;
 use kontiki_reconcile::devices::{AllocationResult, CLAIM_FINALIZER, ResourceClaim};
-use kontiki_reconcile::{CallError, ObjectRef, PatchKind};
+use kontiki_reconcile::{CallError, EventType, ObjectRef, PatchKind};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
@@ -117,10 +117,9 @@ impl SchedulingLoop {
                 error_chain(e)
             );
             let text = super::truncated(&text);
-            let is_normal = false;
             self.recorder.record_with_action(
                 regarding,
-                is_normal,
+                EventType::Warning,
                 "FailedScheduling",
                 "Scheduling",
                 text,
@@ -307,10 +306,9 @@ impl SchedulingLoop {
             if !std::mem::replace(&mut is_recorded, true) {
                 let regarding = ObjectRef::new(known::pods(), &pod.metadata);
                 let text = format!("waiting for binding conditions for device on node {node}");
-                let is_normal = true;
                 self.recorder.record_with_action(
                     regarding,
-                    is_normal,
+                    EventType::Normal,
                     "BindingConditionsPending",
                     "Scheduling",
                     text,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::{self, get, list, text};
 use kontiki_base::error_chain;
-use kontiki_reconcile::{CallError, DeleteOptions, ObjectRef, PatchKind};
+use kontiki_reconcile::{CallError, DeleteOptions, EventType, ObjectRef, PatchKind};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -44,10 +44,9 @@ impl SchedulingLoop {
                         pod.metadata.uid, candidate.node
                     );
                     let regarding = ObjectRef::new(known::pods(), &victim.metadata);
-                    let is_normal = true;
                     self.recorder.record_with_action(
                         regarding,
-                        is_normal,
+                        EventType::Normal,
                         "Preempted",
                         "Preempting",
                         why,
