@@ -13,7 +13,8 @@ use kontiki_pki::bootstrap::{
     CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE, SIGNATURE_PREFIX,
 };
 use kontiki_reconcile::{
-    Action, CallError, Client, Informer, Reconciler, Selection, View, WorkQueue, run,
+    Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, Selection, View, WorkQueue,
+    run,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -120,7 +121,15 @@ impl Reconciler<()> for BootstrapSigner {
             return Ok(Action::AwaitChange);
         }
         let (r, patch) = (known::configmaps(), json!({ "data": changes }));
-        patch_if_unchanged(&self.client, &self.cluster_info, r, &*info, "", patch).await?;
+        patch_if_unchanged(
+            &self.client,
+            &self.cluster_info,
+            r,
+            &*info,
+            NO_SUBRESOURCE,
+            patch,
+        )
+        .await?;
         Ok(Action::AwaitChange)
     }
 }

@@ -6,7 +6,9 @@ use std::sync::{Arc, LazyLock};
 use async_trait::async_trait;
 use kontiki_api::labels::{LabelSelector, Selector};
 use kontiki_api::{ObjectMeta, Resource, catalogue};
-use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, View, WorkQueue, run};
+use kontiki_reconcile::{
+    Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, View, WorkQueue, run,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -102,7 +104,7 @@ impl Reconciler<()> for ClusterRoleAggregationController {
                 continue;
             };
             let (r, patch) = (*CLUSTERROLES, json!({"rules": rules}));
-            patch_if_unchanged(&self.client, &self.roles, r, &*role, "", patch).await?;
+            patch_if_unchanged(&self.client, &self.roles, r, &*role, NO_SUBRESOURCE, patch).await?;
         }
         Ok(Action::AwaitChange)
     }

@@ -15,8 +15,8 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, Event, EventRecorder, Informer, ObjectRef,
-    Reconciler, WorkQueue, run,
+    Action, CallError, Client, DeleteOptions, Event, EventRecorder, Informer, NO_SUBRESOURCE,
+    ObjectRef, Reconciler, WorkQueue, run,
 };
 use serde_json::{Value, json};
 
@@ -184,7 +184,8 @@ impl DeploymentController {
             }
             Command::SetRevision(revision) => {
                 let patch = json!({"metadata": {"annotations": {REVISION: revision}}});
-                self.patch_deployment(deployment, "", patch).await
+                self.patch_deployment(deployment, NO_SUBRESOURCE, patch)
+                    .await
             }
             Command::SetStatus(status) => {
                 let patch = json!({ "status": status });
@@ -259,7 +260,7 @@ impl DeploymentController {
 
     async fn patch_replica_set(&self, set: &ReplicaSet, patch: Value) -> Result<(), CallError> {
         let r = known::replicasets();
-        patch_if_unchanged(&self.client, &self.sets, r, set, "", patch)
+        patch_if_unchanged(&self.client, &self.sets, r, set, NO_SUBRESOURCE, patch)
             .await
             .map(drop)
     }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::HEADLESS_SERVICE_LABEL;
-use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQueue, run};
+use kontiki_reconcile::{
+    Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
+};
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
@@ -171,7 +173,7 @@ impl Reconciler<Key> for EndpointsController {
                 let annotations = json!({OVER_CAPACITY: over_capacity});
                 let metadata = json!({"labels": label_patch, "annotations": annotations});
                 let patch = json!({"metadata": metadata, "subsets": subsets});
-                patch_if_unchanged(&self.client, &self.endpoints, r, &*e, "", patch)
+                patch_if_unchanged(&self.client, &self.endpoints, r, &*e, NO_SUBRESOURCE, patch)
                     .await
                     .map(drop)
             }

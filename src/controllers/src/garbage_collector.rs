@@ -12,8 +12,8 @@ use futures::future::join_all;
 use kontiki_api::{ObjectMeta, OwnerReference, Resource};
 use kontiki_base::error_chain;
 use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, Event, EventRecorder, Informer, ObjectRef, PatchKind,
-    Reconciler, WorkQueue, run,
+    Action, CallError, Client, DeleteOptions, Event, EventRecorder, Informer, NO_SUBRESOURCE,
+    ObjectRef, PatchKind, Reconciler, WorkQueue, run,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -388,7 +388,13 @@ impl GarbageCollector {
         let patch = json!({ "metadata": metadata });
         let result = self
             .client
-            .patch(node.resource, object_key, "", PatchKind::Merge, &patch)
+            .patch(
+                node.resource,
+                object_key,
+                NO_SUBRESOURCE,
+                PatchKind::Merge,
+                &patch,
+            )
             .await;
         if let Err(e) = &result {
             tracing::debug!(

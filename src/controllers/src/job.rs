@@ -15,7 +15,8 @@ use kontiki_api::catalogue::known;
 use kontiki_api::names::GENERATE_NAME_BYTES_MAX;
 use kontiki_api::object::map_mut;
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue, run,
+    Action, CallError, Client, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef, Reconciler,
+    WorkQueue, run,
 };
 use serde_json::{Value, json};
 
@@ -271,7 +272,7 @@ async fn remove_tracking_finalizer(
     let finalizers = pod.metadata.finalizers.iter();
     let others: Vec<&String> = finalizers.filter(|f| *f != TRACKING_FINALIZER).collect();
     let patch = json!({"metadata": {"finalizers": others}});
-    patch_if_unchanged(client, pods, known::pods(), &*pod, "", patch)
+    patch_if_unchanged(client, pods, known::pods(), &*pod, NO_SUBRESOURCE, patch)
         .await
         .map(drop)
 }

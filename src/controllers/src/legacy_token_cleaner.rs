@@ -14,7 +14,7 @@ use kontiki_api::pod_references::referenced_objects;
 use kontiki_api::well_known::{LEGACY_TOKEN_INVALID_SINCE_LABEL, LEGACY_TOKEN_LAST_USED_LABEL};
 use kontiki_base::Clock;
 use kontiki_reconcile::{
-    Action, CallError, Client, Informer, ListParams, Reconciler, WorkQueue, run,
+    Action, CallError, Client, Informer, ListParams, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
 use serde_json::{Value, json};
 
@@ -129,7 +129,15 @@ impl Reconciler<()> for LegacyTokenCleaner {
                 delete_if_same_uid(&self.client, r, m).await?;
             } else {
                 let patch = json!({"metadata": {"labels": {LEGACY_TOKEN_INVALID_SINCE_LABEL: date_of(now)}}});
-                patch_if_unchanged(&self.client, &self.secrets, r, &*secret, "", patch).await?;
+                patch_if_unchanged(
+                    &self.client,
+                    &self.secrets,
+                    r,
+                    &*secret,
+                    NO_SUBRESOURCE,
+                    patch,
+                )
+                .await?;
             }
         }
         requeue

@@ -9,7 +9,8 @@ use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{COPY_OF, CopyResult, VOLUME_NAME_PREFIX};
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue, run,
+    Action, CallError, Client, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef, Reconciler,
+    WorkQueue, run,
 };
 use serde_json::json;
 
@@ -133,7 +134,15 @@ impl Reconciler<String> for LocalVolumeController {
                 }
             };
             let (r, patch) = (known::persistentvolumes(), json!({ "metadata": metadata }));
-            patch_if_unchanged(&self.client, &self.volumes, r, &*volume, "", patch).await?;
+            patch_if_unchanged(
+                &self.client,
+                &self.volumes,
+                r,
+                &*volume,
+                NO_SUBRESOURCE,
+                patch,
+            )
+            .await?;
         }
         if let Some(node) = node {
             requests

@@ -8,7 +8,7 @@ use kontiki_api::local_volumes::{
     self, COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DISCARD_REQUESTS, DISCARD_RESULTS,
     parse_entries, parse_names,
 };
-use kontiki_reconcile::{CallError, Client, Informer};
+use kontiki_reconcile::{CallError, Client, Informer, NO_SUBRESOURCE};
 use serde_json::json;
 
 use crate::views::{NodeView, PersistentVolume};
@@ -58,7 +58,7 @@ impl DirectoryRequests {
             .any(|(key, value)| annotations.get(*key) != value.as_ref())
         {
             let patch = json!({"metadata": {"annotations": desired}});
-            patch_if_unchanged(client, nodes, known::nodes(), node, "", patch).await?;
+            patch_if_unchanged(client, nodes, known::nodes(), node, NO_SUBRESOURCE, patch).await?;
         }
         Ok(())
     }

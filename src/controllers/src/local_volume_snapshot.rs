@@ -17,8 +17,8 @@ use kontiki_api::{ObjectMeta, Quantity};
 use kontiki_base::Clock;
 use kontiki_reconcile::builtin_crds::DefinitionBundle;
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, Reconciler, Selection,
-    WorkQueue, run,
+    Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef,
+    Reconciler, Selection, WorkQueue, run,
 };
 use serde_json::{Value, json};
 
@@ -257,8 +257,15 @@ impl SnapshotController {
                 self.recorder.normal(object_ref(), reason, text);
             }
             Some(SnapshotStep::Patch(patch)) => {
-                patch_if_unchanged(client, &caches.snapshots, snapshots, snapshot, "", patch)
-                    .await?;
+                patch_if_unchanged(
+                    client,
+                    &caches.snapshots,
+                    snapshots,
+                    snapshot,
+                    NO_SUBRESOURCE,
+                    patch,
+                )
+                .await?;
             }
             Some(SnapshotStep::SetStatus(status)) => {
                 let patch = json!({ "status": status });
@@ -284,7 +291,7 @@ impl SnapshotController {
                     known::persistentvolumeclaims(),
                     add_finalizer_patch(&claim.metadata),
                 );
-                patch_if_unchanged(client, &caches.claims, r, claim, "", patch).await?;
+                patch_if_unchanged(client, &caches.claims, r, claim, NO_SUBRESOURCE, patch).await?;
             }
             Some(SnapshotStep::CreateContent(content)) => {
                 match client.create(contents, "", &content).await {
@@ -295,7 +302,15 @@ impl SnapshotController {
             }
             Some(SnapshotStep::BindContent(content)) => {
                 let patch = json!({"spec": {"volumeSnapshotRef": {"uid": m.uid}}});
-                patch_if_unchanged(client, &caches.contents, contents, content, "", patch).await?;
+                patch_if_unchanged(
+                    client,
+                    &caches.contents,
+                    contents,
+                    content,
+                    NO_SUBRESOURCE,
+                    patch,
+                )
+                .await?;
             }
             Some(SnapshotStep::DeleteContent(content)) => {
                 delete_if_same_uid(client, contents, &content.metadata).await?;
@@ -328,7 +343,15 @@ impl SnapshotController {
         {
             let patch = remove_finalizers_patch(&claim.metadata, &[FINALIZER]);
             let r = known::persistentvolumeclaims();
-            patch_if_unchanged(&self.client, &caches.claims, r, &*claim, "", patch).await?;
+            patch_if_unchanged(
+                &self.client,
+                &caches.claims,
+                r,
+                &*claim,
+                NO_SUBRESOURCE,
+                patch,
+            )
+            .await?;
         }
         Ok(())
     }
@@ -352,7 +375,7 @@ impl SnapshotController {
             };
             for step in content::plan(&content, is_used, results.as_ref(), size, self.clock.now()) {
                 let (subresource, patch) = match step {
-                    ContentStep::Patch(patch) => ("", patch),
+                    ContentStep::Patch(patch) => (NO_SUBRESOURCE, patch),
                     ContentStep::SetStatus(status) => ("status", json!({ "status": status })),
                     ContentStep::Copy { source, target } => {
                         requests

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::SERVICE_NAME_LABEL;
-use kontiki_reconcile::{CallError, Client, Informer, Selection};
+use kontiki_reconcile::{CallError, Client, Informer, NO_SUBRESOURCE, Selection};
 use serde_json::Value;
 
 use crate::context::{ControllerContext, Key};
@@ -75,7 +75,10 @@ impl ManagedEndpointSlices {
     pub(crate) async fn update(&self, old: &EndpointSlice, new: &Value) -> Result<(), CallError> {
         let (r, m) = (known::endpointslices(), &old.metadata);
         let slice_key = (m.namespace.as_str(), m.name.as_str());
-        let updated = self.client.update(r, slice_key, "", new).await?;
+        let updated = self
+            .client
+            .update(r, slice_key, NO_SUBRESOURCE, new)
+            .await?;
         self.informer.observe_write(&updated);
         Ok(())
     }
@@ -83,9 +86,16 @@ impl ManagedEndpointSlices {
     /// Applies a merge patch to a slice, if the slice has not changed since it was observed.
     pub(crate) async fn patch(&self, slice: &EndpointSlice, patch: Value) -> Result<(), CallError> {
         let r = known::endpointslices();
-        patch_if_unchanged(&self.client, &self.informer, r, slice, "", patch)
-            .await
-            .map(drop)
+        patch_if_unchanged(
+            &self.client,
+            &self.informer,
+            r,
+            slice,
+            NO_SUBRESOURCE,
+            patch,
+        )
+        .await
+        .map(drop)
     }
 
     pub(crate) async fn delete(&self, slice: &EndpointSlice) -> Result<(), CallError> {

@@ -12,8 +12,8 @@ use ipnet::IpNet;
 use kontiki_api::catalogue::known;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily, ip};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue,
-    run,
+    Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef,
+    Reconciler, WorkQueue, run,
 };
 use serde_json::json;
 
@@ -188,7 +188,7 @@ impl NodeIpamController {
         ranges.extend(new.iter().map(ToString::to_string));
         let spec = json!({"podCIDR": ranges.first(), "podCIDRs": ranges});
         let (r, patch) = (known::nodes(), json!({ "spec": spec }));
-        patch_if_unchanged(&self.client, &self.nodes, r, node, "", patch)
+        patch_if_unchanged(&self.client, &self.nodes, r, node, NO_SUBRESOURCE, patch)
             .await
             .map(drop)
     }

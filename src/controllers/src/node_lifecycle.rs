@@ -12,8 +12,8 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, PatchKind, Reconciler,
-    Selection, WorkQueue, run,
+    Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef,
+    PatchKind, Reconciler, Selection, WorkQueue, run,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -188,7 +188,7 @@ impl Reconciler<String> for NodeLifecycleController {
         let may_evict = self.health.lock().may_evict(&node);
         if let Some(taints) = desired_taints(&node, may_evict, now) {
             let patch = json!({"spec": {"taints": taints}});
-            self.patch_node(&node, "", patch).await?;
+            self.patch_node(&node, NO_SUBRESOURCE, patch).await?;
         }
         if node.is_ready() {
             return Ok(Action::RequeueAfter(grace_left));

@@ -16,8 +16,8 @@ use kontiki_api::local_volumes;
 use kontiki_api::well_known::NO_PROVISIONER;
 use kontiki_reconcile::volumes::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, EventType, Informer, ObjectRef, Reconciler,
-    WorkQueue, run,
+    Action, CallError, Client, Event, EventRecorder, EventType, Informer, NO_SUBRESOURCE,
+    ObjectRef, Reconciler, WorkQueue, run,
 };
 use serde_json::{Value, json};
 
@@ -186,7 +186,10 @@ impl VolumeBinder {
             _ if claim.class().is_empty() => {
                 if let Some(class) = default_class(claim, &self.classes.list()) {
                     let patch = json!({"spec": {"storageClassName": class}});
-                    return self.patch_claim(claim, "", patch).await.map(drop);
+                    return self
+                        .patch_claim(claim, NO_SUBRESOURCE, patch)
+                        .await
+                        .map(drop);
                 }
                 let text =
                     "no persistent volumes available for this claim and no storage class is set";
@@ -272,7 +275,11 @@ impl VolumeBinder {
             if reserved.is_none() {
                 patch["metadata"]["annotations"][BOUND_BY_CONTROLLER] = "yes".into();
             }
-            if self.patch_volume(volume, "", patch).await?.is_none() {
+            if self
+                .patch_volume(volume, NO_SUBRESOURCE, patch)
+                .await?
+                .is_none()
+            {
                 return Ok(());
             }
         }
@@ -286,7 +293,7 @@ impl VolumeBinder {
             if claim.spec.volume_name.is_empty() {
                 patch["metadata"]["annotations"][BOUND_BY_CONTROLLER] = "yes".into();
             }
-            self.patch_claim(claim, "", patch).await?;
+            self.patch_claim(claim, NO_SUBRESOURCE, patch).await?;
         }
         let current = self.claims.get(&m.namespace, &m.name);
         if let Some(claim) =
@@ -334,7 +341,7 @@ impl VolumeBinder {
                 } else {
                     json!({"spec": {"claimRef": {"uid": null, "resourceVersion": null}}})
                 };
-                self.patch_volume(volume, "", patch).await?;
+                self.patch_volume(volume, NO_SUBRESOURCE, patch).await?;
             }
             return Ok(());
         }

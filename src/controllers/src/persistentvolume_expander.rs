@@ -9,7 +9,8 @@ use kontiki_api::local_volumes;
 use kontiki_api::object::{text, time_text};
 use kontiki_base::Clock;
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue, run,
+    Action, CallError, Client, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef, Reconciler,
+    WorkQueue, run,
 };
 use serde_json::{Value, json};
 
@@ -84,7 +85,15 @@ impl Reconciler<Key> for VolumeExpander {
         if volume.capacity() < claim.requested_size() {
             let patch = json!({"spec": {"capacity": {"storage": size}}});
             let r = known::persistentvolumes();
-            patch_if_unchanged(&self.client, &self.volumes, r, &*volume, "", patch).await?;
+            patch_if_unchanged(
+                &self.client,
+                &self.volumes,
+                r,
+                &*volume,
+                NO_SUBRESOURCE,
+                patch,
+            )
+            .await?;
         }
         let conditions = &claim.status.conditions;
         let is_pending = |c: &&Value| text(c, &["type"]) == RESIZE_PENDING_CONDITION;

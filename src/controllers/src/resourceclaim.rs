@@ -10,8 +10,8 @@ use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_reconcile::devices::{ClaimConsumer, PodResourceClaim, ResourceClaim};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, Reconciler, View,
-    WorkQueue, run,
+    Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef,
+    Reconciler, View, WorkQueue, run,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -354,12 +354,12 @@ impl ResourceClaimController {
                     .patch_claim(&claim, "status", json!({"status": status}))
                     .await?
                 {
-                    self.patch_claim(&claim, "", plan::remove_finalizer_patch(&claim))
+                    self.patch_claim(&claim, NO_SUBRESOURCE, plan::remove_finalizer_patch(&claim))
                         .await?;
                 }
             }
             Some(ClaimStep::RemoveFinalizer) => {
-                self.patch_claim(&claim, "", plan::remove_finalizer_patch(&claim))
+                self.patch_claim(&claim, NO_SUBRESOURCE, plan::remove_finalizer_patch(&claim))
                     .await?;
             }
             Some(ClaimStep::Delete) => {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_reconcile::{
-    Action, CallError, Client, Informer, PatchKind, Reconciler, Selection, WorkQueue, run,
+    Action, CallError, Client, Informer, NO_SUBRESOURCE, PatchKind, Reconciler, Selection,
+    WorkQueue, run,
 };
 use serde_json::{Value, json};
 
@@ -120,7 +121,7 @@ impl Reconciler<String> for RootCaPublisher {
                     .patch(
                         known::configmaps(),
                         (key, CONFIG_MAP_NAME),
-                        "",
+                        NO_SUBRESOURCE,
                         PatchKind::Merge,
                         &patch,
                     )

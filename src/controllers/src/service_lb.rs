@@ -14,8 +14,8 @@ use kontiki_api::catalogue::known;
 use kontiki_api::well_known::{ANNOUNCED_BY, EXCLUDE_FROM_LOAD_BALANCERS};
 use kontiki_base::{DualStack, IpFamily};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, PatchKind, Reconciler,
-    WorkQueue, run,
+    Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef,
+    PatchKind, Reconciler, WorkQueue, run,
 };
 use serde_json::{Value, json};
 
@@ -193,7 +193,13 @@ impl ServiceLbController {
             let patch = json!({"metadata": changed});
             let written = self
                 .client
-                .patch(resource, service_key, "", PatchKind::Merge, &patch)
+                .patch(
+                    resource,
+                    service_key,
+                    NO_SUBRESOURCE,
+                    PatchKind::Merge,
+                    &patch,
+                )
                 .await?;
             metadata["resourceVersion"] = written["metadata"]["resourceVersion"].clone();
             self.services.observe_write(&written);

@@ -12,7 +12,8 @@ use kontiki_api::meta::null_is_default;
 use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
 use kontiki_api::{ApiError, ObjectMeta, object};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, Informer, Reconciler, Selection, View, WorkQueue, run,
+    Action, CallError, Client, Event, Informer, NO_SUBRESOURCE, Reconciler, Selection, View,
+    WorkQueue, run,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -167,7 +168,15 @@ impl Reconciler<Key> for TokensController {
             None => delete_if_same_uid(&self.client, r, &secret.metadata).await?,
             Some(account) => {
                 if let Some(patch) = self.missing_data(&secret, &account)? {
-                    patch_if_unchanged(&self.client, &self.secrets, r, &*secret, "", patch).await?;
+                    patch_if_unchanged(
+                        &self.client,
+                        &self.secrets,
+                        r,
+                        &*secret,
+                        NO_SUBRESOURCE,
+                        patch,
+                    )
+                    .await?;
                 }
             }
         }
@@ -220,7 +229,15 @@ impl TokensController {
             }
             let remaining: Vec<&Value> = account.secrets.iter().filter(|s| !is_secret(s)).collect();
             let (r, patch) = (known::serviceaccounts(), json!({ "secrets": remaining }));
-            patch_if_unchanged(&self.client, &self.accounts, r, &*account, "", patch).await?;
+            patch_if_unchanged(
+                &self.client,
+                &self.accounts,
+                r,
+                &*account,
+                NO_SUBRESOURCE,
+                patch,
+            )
+            .await?;
         }
         Ok(())
     }

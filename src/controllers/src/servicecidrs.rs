@@ -14,7 +14,7 @@ use kontiki_api::object::time_text;
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::Clock;
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, Informer, Reconciler, View, WorkQueue, run,
+    Action, CallError, Client, Event, Informer, NO_SUBRESOURCE, Reconciler, View, WorkQueue, run,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -196,11 +196,17 @@ impl Reconciler<String> for ServiceCidrController {
             Some(Command::RecheckAfter(delay)) => return Ok(Action::RequeueAfter(delay)),
             Some(Command::AddFinalizer) => {
                 let finalizers: Vec<&str> = finalizers.chain([FINALIZER]).collect();
-                ("", json!({"metadata": {"finalizers": finalizers}}))
+                (
+                    NO_SUBRESOURCE,
+                    json!({"metadata": {"finalizers": finalizers}}),
+                )
             }
             Some(Command::RemoveFinalizer) => {
                 let finalizers: Vec<&str> = finalizers.filter(|f| *f != FINALIZER).collect();
-                ("", json!({"metadata": {"finalizers": finalizers}}))
+                (
+                    NO_SUBRESOURCE,
+                    json!({"metadata": {"finalizers": finalizers}}),
+                )
             }
             Some(Command::SetCondition(condition)) => {
                 let mut all = cidr.status.conditions.clone();

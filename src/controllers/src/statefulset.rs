@@ -13,7 +13,8 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::{Resource, object};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, Reconciler, WorkQueue, run,
+    Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, Reconciler,
+    WorkQueue, run,
 };
 use serde_json::{Value, json};
 
@@ -219,15 +220,16 @@ impl StatefulSetController {
                 }
                 let patch = json!({"metadata": {"ownerReferences": change.owners}});
                 let (informer, r) = (&self.claims, persistentvolumeclaims());
-                patch_if_unchanged(&self.client, informer, r, &**claim, "", patch)
+                patch_if_unchanged(&self.client, informer, r, &**claim, NO_SUBRESOURCE, patch)
                     .await
                     .map(drop)
             }
             Command::SetIdentityLabels(pod, labels) => {
                 let (r, patch) = (known::pods(), json!({"metadata": {"labels": labels}}));
-                let written = patch_if_unchanged(&self.client, &self.pods, r, &**pod, "", patch)
-                    .await
-                    .map(drop);
+                let written =
+                    patch_if_unchanged(&self.client, &self.pods, r, &**pod, NO_SUBRESOURCE, patch)
+                        .await
+                        .map(drop);
                 self.record_pod_event(owner, "Update", &pod.metadata.name, written.as_ref().err());
                 written
             }

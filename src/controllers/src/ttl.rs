@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_reconcile::{Action, CallError, Client, Event, Informer, Reconciler, WorkQueue, run};
+use kontiki_reconcile::{
+    Action, CallError, Client, Event, Informer, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
+};
 use parking_lot::Mutex;
 use serde_json::json;
 
@@ -115,7 +117,7 @@ impl Reconciler<String> for TtlController {
         if let Some(ttl) = ttl {
             let patch = json!({"metadata": {"annotations": {ANNOTATION: ttl}}});
             let r = known::nodes();
-            patch_if_unchanged(&self.client, &self.nodes, r, &*node, "", patch).await?;
+            patch_if_unchanged(&self.client, &self.nodes, r, &*node, NO_SUBRESOURCE, patch).await?;
         }
         Ok(Action::AwaitChange)
     }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, Resource};
-use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, View, WorkQueue, run};
+use kontiki_reconcile::{
+    Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, View, WorkQueue, run,
+};
 use serde_json::json;
 
 use crate::context::{ControllerContext, Key, key_of};
@@ -131,7 +133,7 @@ impl<V: View> Reconciler<Key> for ProtectionController<V> {
                 &self.objects,
                 self.resource,
                 &*object,
-                "",
+                NO_SUBRESOURCE,
                 patch,
             )
             .await?;

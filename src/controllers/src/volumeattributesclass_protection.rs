@@ -7,7 +7,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{ObjectMeta, Resource};
-use kontiki_reconcile::{Action, CallError, Client, Event, Informer, Reconciler, WorkQueue, run};
+use kontiki_reconcile::{
+    Action, CallError, Client, Event, Informer, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
+};
 use serde_json::json;
 
 use crate::context::ControllerContext;
@@ -134,7 +136,15 @@ impl Reconciler<String> for ProtectionController {
         };
         let patch = json!({"metadata": {"finalizers": finalizers}});
         let (client, classes) = (&self.client, &self.classes);
-        patch_if_unchanged(client, classes, self.resource, &*class, "", patch).await?;
+        patch_if_unchanged(
+            client,
+            classes,
+            self.resource,
+            &*class,
+            NO_SUBRESOURCE,
+            patch,
+        )
+        .await?;
         Ok(Action::AwaitChange)
     }
 }

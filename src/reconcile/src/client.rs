@@ -11,6 +11,8 @@ use serde_json::Value;
 use crate::api::{Api, CallError, ListParams, PatchKind, Request, Verb};
 use crate::decode::decode;
 
+/// The `subresource` argument of a call that addresses the object itself.
+pub const NO_SUBRESOURCE: &str = "";
 /// The page size of [`Client::list`].
 const LIST_PAGE_OBJECTS: usize = 500;
 
@@ -112,7 +114,7 @@ impl Client {
     ) -> Result<T, CallError> {
         from_json(
             &self
-                .call(Verb::Get, resource, ns, name, "", Bytes::new())
+                .call(Verb::Get, resource, ns, name, NO_SUBRESOURCE, Bytes::new())
                 .await?,
         )
     }
@@ -154,7 +156,14 @@ impl Client {
     ) -> Result<Value, CallError> {
         from_json(
             &self
-                .call(Verb::Create, resource, ns, "", "", to_json(object)?)
+                .call(
+                    Verb::Create,
+                    resource,
+                    ns,
+                    "",
+                    NO_SUBRESOURCE,
+                    to_json(object)?,
+                )
                 .await?,
         )
     }
@@ -246,9 +255,16 @@ impl Client {
         name: &str,
         options: &DeleteOptions,
     ) -> Result<(), CallError> {
-        self.call(Verb::Delete, resource, ns, name, "", to_json(options)?)
-            .await
-            .map(drop)
+        self.call(
+            Verb::Delete,
+            resource,
+            ns,
+            name,
+            NO_SUBRESOURCE,
+            to_json(options)?,
+        )
+        .await
+        .map(drop)
     }
 
     async fn call(

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::api::{CallError, PatchKind};
-use crate::client::Client;
+use crate::client::{Client, NO_SUBRESOURCE};
 
 /// The maximum number of Events that wait to be written. Further Events are dropped and counted in the log.
 const WAITING_EVENTS_MAX: usize = 1000;
@@ -310,7 +310,7 @@ impl EventWrite {
             let patch = json!({"count": count + 1, "lastTimestamp": self.object["lastTimestamp"]});
             let key = (self.namespace.as_str(), name.as_str());
             match client
-                .patch(resource, key, "", PatchKind::Merge, &patch)
+                .patch(resource, key, NO_SUBRESOURCE, PatchKind::Merge, &patch)
                 .await
             {
                 // The Event has expired.

@@ -28,7 +28,7 @@ pub use api::{
     WatchParams, WatchStream,
 };
 pub use change_tracker::ChangeTracker;
-pub use client::{Client, DeleteOptions, Preconditions};
+pub use client::{Client, DeleteOptions, NO_SUBRESOURCE, Preconditions};
 pub use controller::{Action, Reconciler, run};
 pub use events::{EventRecorder, EventType, ObjectRef};
 pub use informer::{Event, Informer, Selection, View};

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
 use kontiki_api::{ObjectMeta, OwnerReference, Resource};
-use kontiki_reconcile::{CallError, Client, Event, Informer, ObjectRef, View, WorkQueue};
+use kontiki_reconcile::{
+    CallError, Client, Event, Informer, NO_SUBRESOURCE, ObjectRef, View, WorkQueue,
+};
 use serde_json::json;
 use tokio::sync::OnceCell;
 
@@ -182,9 +184,15 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
             let finalizers: Vec<&str> = others.filter(|f| *f != managed).chain(finalizer).collect();
             patch["metadata"]["finalizers"] = json!(finalizers);
         }
-        let written =
-            patch_if_unchanged(self.client, self.informer, self.resource, object, "", patch)
-                .await?;
+        let written = patch_if_unchanged(
+            self.client,
+            self.informer,
+            self.resource,
+            object,
+            NO_SUBRESOURCE,
+            patch,
+        )
+        .await?;
         Ok(written.is_some())
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
 use kontiki_api::{Resource, catalogue};
-use kontiki_reconcile::{CallError, Client, Informer};
+use kontiki_reconcile::{CallError, Client, Informer, NO_SUBRESOURCE};
 use serde_json::{Value, json};
 
 use super::{ControllerRefManager, Owner, safe_hash};
@@ -104,7 +104,7 @@ impl RevisionHistory {
                 let old = revisions.remove(older);
                 let patch = json!({ "revision": number });
                 let (informer, r) = (&self.revisions, self.resource);
-                patch_if_unchanged(&self.client, informer, r, &*old, "", patch).await?;
+                patch_if_unchanged(&self.client, informer, r, &*old, NO_SUBRESOURCE, patch).await?;
                 let renumbered = Arc::new(ControllerRevision {
                     revision: number,
                     ..(*old).clone()

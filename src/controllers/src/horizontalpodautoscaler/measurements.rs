@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::labels::LabelSelector;
 use kontiki_api::object::{get, int, list, name, text};
 use kontiki_api::{Resource, interned};
-use kontiki_reconcile::{Api, CallError, Request, Verb};
+use kontiki_reconcile::{Api, CallError, NO_SUBRESOURCE, Request, Verb};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
@@ -92,7 +92,7 @@ impl MetricsReader<'_> {
             resource,
             namespace: namespace.to_owned(),
             name,
-            subresource: "",
+            subresource: NO_SUBRESOURCE,
             query,
             body: Bytes::new(),
         };

@@ -1,6 +1,6 @@
 //! Delegates the provisioning of a PersistentVolumeClaim to an external provisioner, such as a CSI driver, by annotating the claim.
 
-use kontiki_reconcile::{CallError, EventType};
+use kontiki_reconcile::{CallError, EventType, NO_SUBRESOURCE};
 use serde_json::{Value, json};
 
 use super::VolumeBinder;
@@ -29,7 +29,7 @@ impl VolumeBinder {
                 .map(|key| ((*key).to_owned(), provisioner.into()))
                 .collect();
             let patch = json!({"metadata": {"annotations": annotations}});
-            self.patch_claim(claim, "", patch).await?;
+            self.patch_claim(claim, NO_SUBRESOURCE, patch).await?;
         }
         let text = format!(
             "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."

@@ -4,7 +4,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_api::well_known::HOSTNAME_LABEL;
 use kontiki_reconcile::volumes::SELECTED_NODE;
-use kontiki_reconcile::{CallError, EventType};
+use kontiki_reconcile::{CallError, EventType, NO_SUBRESOURCE};
 use serde_json::json;
 
 use super::{PROVISIONED_BY, VolumeBinder};
@@ -93,7 +93,10 @@ impl VolumeBinder {
             ));
             // Removing the annotation makes the scheduler select another node.
             let patch = json!({"metadata": {"annotations": {SELECTED_NODE: null}}});
-            return self.patch_claim(claim, "", patch).await.map(drop);
+            return self
+                .patch_claim(claim, NO_SUBRESOURCE, patch)
+                .await
+                .map(drop);
         };
         let m = &claim.metadata;
         let name = format!("{}{}", local_volumes::VOLUME_NAME_PREFIX, m.uid);

@@ -4,7 +4,7 @@
 use kontiki_api::Quantity;
 use kontiki_api::local_volumes::{PROVISIONER, SOURCE_NODE};
 use kontiki_reconcile::volumes::{DataSource, SELECTED_NODE};
-use kontiki_reconcile::{CallError, EventType};
+use kontiki_reconcile::{CallError, EventType, NO_SUBRESOURCE};
 use serde_json::json;
 
 use super::VolumeBinder;
@@ -62,8 +62,12 @@ impl VolumeBinder {
             // Removing the selected node makes the scheduler place the pod again.
             let annotations =
                 json!({SOURCE_NODE: node, SELECTED_NODE: selected.filter(|_| selected == node)});
-            self.patch_claim(claim, "", json!({"metadata": {"annotations": annotations}}))
-                .await?;
+            self.patch_claim(
+                claim,
+                NO_SUBRESOURCE,
+                json!({"metadata": {"annotations": annotations}}),
+            )
+            .await?;
             return Ok(None);
         }
         Ok(found.ok().filter(|_| selected.is_some()))
