@@ -20,7 +20,7 @@ pub(crate) use controller_ref_manager::{
 };
 pub(crate) use expectations::DeletionExpectations;
 pub(crate) use hash::safe_hash;
-pub(crate) use int_or_percent::scaled_value;
+pub(crate) use int_or_percent::{Rounding, scaled_value};
 pub(crate) use pod_control::{PodControl, pod_from_template, slow_start_batch};
 pub(crate) use pod_index::{
     add_node_indexer, add_pod_indexers, add_pvc_indexer, orphan_pods, pods_controlled_by,

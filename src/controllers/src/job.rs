@@ -31,7 +31,7 @@ use crate::views::job::{
 };
 use crate::views::{Job, Pod};
 use crate::writes::{is_namespace_terminating, patch_if_unchanged};
-use plan::{Command, JobStatusUpdate, NewPod, Outcome};
+use plan::{Command, IndexFailures, JobStatusUpdate, NewPod, Outcome};
 use pods::JobPods;
 
 const WORKERS: usize = 5;
@@ -328,8 +328,8 @@ fn new_pod(job: &Job, template: &Value, new: &NewPod) -> Value {
         .insert(COMPLETION_INDEX.into(), index.clone().into());
     let annotations = map_mut(&mut pod, &["metadata", "annotations"]);
     annotations.insert(COMPLETION_INDEX.into(), index.into());
-    if let Some((failures, ignored)) = new.index_failures {
-        annotations.insert(INDEX_FAILURE_COUNT.into(), failures.to_string().into());
+    if let Some(IndexFailures { counted, ignored }) = new.index_failures {
+        annotations.insert(INDEX_FAILURE_COUNT.into(), counted.to_string().into());
         if ignored > 0 {
             let key = INDEX_IGNORED_FAILURE_COUNT.into();
             annotations.insert(key, ignored.to_string().into());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::placement::{NodeFit, Placement, with_daemon_tolerations};
-use crate::controller_utils::scaled_value;
+use crate::controller_utils::{Rounding, scaled_value};
 use crate::views::{DaemonSet, DaemonSetStatus, NodeView, Pod};
 
 /// The label of pods and revisions with the hash of their template.
@@ -224,10 +224,9 @@ impl<'a> Planner<'a> {
         let Some(rolling) = rolling.filter(|_| self.is_rolling()) else {
             return (0, 0);
         };
-        let round_up = true;
         let scaled = [&rolling.max_surge, &rolling.max_unavailable].map(|v| {
             v.as_ref()
-                .map_or(0, |v| scaled_value(Some(v), nodes, round_up))
+                .map_or(0, |v| scaled_value(Some(v), nodes, Rounding::Up))
         });
         (scaled[0], scaled[1])
     }

@@ -1,7 +1,7 @@
 //! Computes the sizes of ReplicaSets during a rollout from `maxSurge` and `maxUnavailable`. No I/O.
 
 use super::annotations::{MAX_REPLICAS, int_annotation};
-use crate::controller_utils::scaled_value;
+use crate::controller_utils::{Rounding, scaled_value};
 use crate::views::{Deployment, ReplicaSet};
 
 /// `maxSurge` and `maxUnavailable` as numbers of pods.
@@ -27,12 +27,15 @@ pub(super) fn rolling_limits(deployment: &Deployment) -> RollingLimits {
         .rolling_update
         .clone()
         .unwrap_or_default();
-    // The last argument is `round_up`: a percentage is rounded up for `maxSurge`, and down for `maxUnavailable`.
-    let surge = scaled_value(rolling.max_surge.as_ref(), deployment.replicas(), true);
+    let surge = scaled_value(
+        rolling.max_surge.as_ref(),
+        deployment.replicas(),
+        Rounding::Up,
+    );
     let mut unavailable = scaled_value(
         rolling.max_unavailable.as_ref(),
         deployment.replicas(),
-        false,
+        Rounding::Down,
     );
     if surge == 0 && unavailable == 0 {
         unavailable = 1;

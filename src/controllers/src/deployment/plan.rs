@@ -17,6 +17,13 @@ use super::status::{self, PROGRESSING, new_condition};
 use crate::conditions;
 use crate::views::{Deployment, DeploymentStatus, ReplicaSet};
 
+/// What to do if no ReplicaSet has the current template.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum IfAbsent {
+    Create,
+    Skip,
+}
+
 /// One API write of a step.
 #[derive(Clone, Debug)]
 pub enum Command {
@@ -199,12 +206,13 @@ impl Rollout<'_> {
         true
     }
 
-    /// Updates annotations and revision of the new ReplicaSet, or creates it if `create` is set. Returns true if the ReplicaSet is written,
+    /// Updates annotations and revision of the new ReplicaSet, or acts on `if_absent`. Returns true if the ReplicaSet is written,
     /// which completes the step.
-    fn sync_new_replica_set(&mut self, create: bool) -> bool {
+    fn sync_new_replica_set(&mut self, if_absent: IfAbsent) -> bool {
         let latest = self.old_sets.iter().map(|s| revision(s)).max().unwrap_or(0);
         let revision_number = latest + 1;
         let Some(new) = self.new_set.clone() else {
+            let create = if_absent == IfAbsent::Create;
             if create {
                 self.create_new_replica_set(revision_number);
             }
@@ -262,7 +270,7 @@ impl Rollout<'_> {
     }
 
     fn rolling_update(mut self) -> DeploymentPlan {
-        if self.sync_new_replica_set(/* create */ true) {
+        if self.sync_new_replica_set(IfAbsent::Create) {
             return DeploymentPlan {
                 commands: self.commands,
                 requeue_after_seconds: None,
@@ -343,7 +351,7 @@ impl Rollout<'_> {
     }
 
     fn recreate(mut self, has_old_pods: impl Fn(Option<&ReplicaSet>) -> bool) -> DeploymentPlan {
-        if self.new_set.is_some() && self.sync_new_replica_set(/* create */ false) {
+        if self.new_set.is_some() && self.sync_new_replica_set(IfAbsent::Skip) {
             return DeploymentPlan {
                 commands: self.commands,
                 requeue_after_seconds: None,
@@ -359,7 +367,7 @@ impl Rollout<'_> {
             return self.into_plan_with_rollout_status();
         }
         if self.new_set.is_none() {
-            self.sync_new_replica_set(/* create */ true);
+            self.sync_new_replica_set(IfAbsent::Create);
             return DeploymentPlan {
                 commands: self.commands,
                 requeue_after_seconds: None,
@@ -373,7 +381,7 @@ impl Rollout<'_> {
 
     /// Applies a change of `spec.replicas`, also during a rollout. A paused Deployment is only scaled.
     fn scale(mut self) -> DeploymentPlan {
-        if self.sync_new_replica_set(/* create */ false) {
+        if self.sync_new_replica_set(IfAbsent::Skip) {
             return DeploymentPlan {
                 commands: self.commands,
                 requeue_after_seconds: None,

@@ -9,7 +9,7 @@ use kontiki_api::disruption;
 use kontiki_api::object::get;
 use serde_json::{Value, json};
 
-use crate::controller_utils::scaled_value;
+use crate::controller_utils::{Rounding, scaled_value};
 use crate::views::{Pod, PodDisruptionBudget};
 
 /// How long the deletion of an evicted pod may take (upstream's `DeletionTimeout`). After that the pod counts as
@@ -81,9 +81,9 @@ pub(super) fn plan(
     // `true`: percentages are rounded up.
     let desired = match (&budget.spec.max_unavailable, &budget.spec.min_available) {
         (Some(max_unavailable), _) => {
-            (expected - scaled_value(Some(max_unavailable), expected, true)).max(0)
+            (expected - scaled_value(Some(max_unavailable), expected, Rounding::Up)).max(0)
         }
-        (None, Some(min_available)) => scaled_value(Some(min_available), expected, true),
+        (None, Some(min_available)) => scaled_value(Some(min_available), expected, Rounding::Up),
         (None, None) => 0,
     };
     let allowed = if expected > 0 {

@@ -28,6 +28,13 @@ pub(super) struct History {
 /// A reason and a message of a condition.
 pub(super) type ReasonAndMessage = (&'static str, &'static str);
 
+/// The replicas that a target has, and those that its metrics propose.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReplicaProposal {
+    pub(super) current: i32,
+    pub(super) proposed: i32,
+}
+
 /// A proposal within all limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LimitedProposal {
@@ -99,7 +106,7 @@ impl History {
     pub(super) fn record_and_limit_proposal(
         &mut self,
         spec: &HorizontalPodAutoscalerSpec,
-        (current, proposed): (i32, i32),
+        ReplicaProposal { current, proposed }: ReplicaProposal,
         now: Timestamp,
     ) -> LimitedProposal {
         let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
@@ -287,19 +294,47 @@ mod tests {
                 l.is_limited,
             )
         };
-        let early = history.record_and_limit_proposal(&spec, (10, 1), at(60));
+        let early = history.record_and_limit_proposal(
+            &spec,
+            ReplicaProposal {
+                current: 10,
+                proposed: 1,
+            },
+            at(60),
+        );
         assert_eq!(
             summary(early),
             (10, "ScaleDownStabilized", "DesiredWithinRange", false)
         );
-        let late = history.record_and_limit_proposal(&spec, (10, 1), at(301));
+        let late = history.record_and_limit_proposal(
+            &spec,
+            ReplicaProposal {
+                current: 10,
+                proposed: 1,
+            },
+            at(301),
+        );
         assert_eq!(
             summary(late),
             (2, "ReadyForNewScale", "TooFewReplicas", true)
         );
-        let up = history.record_and_limit_proposal(&spec, (10, 50), at(400));
+        let up = history.record_and_limit_proposal(
+            &spec,
+            ReplicaProposal {
+                current: 10,
+                proposed: 50,
+            },
+            at(400),
+        );
         assert_eq!(summary(up), (20, "ReadyForNewScale", "ScaleUpLimit", true));
-        let up = history.record_and_limit_proposal(&spec, (60, 500), at(400));
+        let up = history.record_and_limit_proposal(
+            &spec,
+            ReplicaProposal {
+                current: 60,
+                proposed: 500,
+            },
+            at(400),
+        );
         assert_eq!(
             summary(up),
             (100, "ReadyForNewScale", "TooManyReplicas", true)
@@ -312,7 +347,11 @@ mod tests {
         let rules = |select: &str| json!({"selectPolicy": select, "stabilizationWindowSeconds": 0, "policies": policies});
         let limited = |select: &str, (current, proposed), history: &mut History| {
             let spec = spec(&json!({"scaleUp": rules(select), "scaleDown": rules(select)}));
-            let limited = history.record_and_limit_proposal(&spec, (current, proposed), at(100));
+            let limited = history.record_and_limit_proposal(
+                &spec,
+                ReplicaProposal { current, proposed },
+                at(100),
+            );
             (limited.replicas, limited.limit_reason.0)
         };
         let mut history = History::default();
@@ -345,7 +384,14 @@ mod tests {
         let mut history = History::default();
         history.record_initial_replicas(10, at(0));
         let mut replicas = |proposed, seconds| {
-            let limited = history.record_and_limit_proposal(&spec, (10, proposed), at(seconds));
+            let limited = history.record_and_limit_proposal(
+                &spec,
+                ReplicaProposal {
+                    current: 10,
+                    proposed,
+                },
+                at(seconds),
+            );
             (limited.replicas, limited.stabilization_reason.0)
         };
         assert_eq!(replicas(20, 30), (10, "ScaleUpStabilized"));

@@ -6,7 +6,7 @@ use kontiki_api::object::{get, int, time_text};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::behavior::History;
+use super::behavior::{History, ReplicaProposal};
 use super::pods::{MeasuredPod, Tolerances, parse_milli_value};
 use super::proposal::{Measurement, ProposalContext};
 use crate::context::Key;
@@ -17,6 +17,13 @@ const TOLERANCE: f64 = 0.1;
 const ABLE_TO_SCALE: &str = "AbleToScale";
 const SCALING_ACTIVE: &str = "ScalingActive";
 const SCALING_LIMITED: &str = "ScalingLimited";
+
+/// The statuses that the controller gives to a condition.
+#[derive(Clone, Copy, Debug)]
+enum ConditionStatus {
+    True,
+    False,
+}
 
 /// A condition of an autoscaler.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,11 +135,11 @@ impl ScalingPlan {
         }
     }
 
-    /// Sets the condition of this type to the status `True` or `False`.
+    /// Sets the condition of this type. Its transition time only changes with the status.
     fn set_condition(
         &mut self,
         kind: &str,
-        is_true: bool,
+        status: ConditionStatus,
         reason: &str,
         message: impl Into<String>,
     ) {
@@ -146,7 +153,10 @@ impl ScalingPlan {
             self.conditions.len() - 1
         });
         let condition = &mut self.conditions[index];
-        let status = if is_true { "True" } else { "False" };
+        let status = match status {
+            ConditionStatus::True => "True",
+            ConditionStatus::False => "False",
+        };
         if condition.status != status {
             condition.last_transition_time = Some(time_text(self.now));
         }
@@ -159,7 +169,12 @@ impl ScalingPlan {
     pub(super) fn record_get_scale_failure(mut self, why: &str) -> ScalingPlan {
         let message =
             format!("the HPA controller was unable to get the target's current scale: {why}");
-        self.set_condition(ABLE_TO_SCALE, false, "FailedGetScale", message);
+        self.set_condition(
+            ABLE_TO_SCALE,
+            ConditionStatus::False,
+            "FailedGetScale",
+            message,
+        );
         self.warnings.push(("FailedGetScale", why.to_owned()));
         self
     }
@@ -174,14 +189,24 @@ impl ScalingPlan {
     ) -> ScalingPlan {
         let current = replicas.spec;
         let message = "the HPA controller was able to get the target's current scale";
-        self.set_condition(ABLE_TO_SCALE, true, "SucceededGetScale", message);
+        self.set_condition(
+            ABLE_TO_SCALE,
+            ConditionStatus::True,
+            "SucceededGetScale",
+            message,
+        );
         history.record_initial_replicas(current, self.now);
         self.current_replicas = current;
         self.metrics = Value::Null;
         let (desired, reason) = match scaling_basis(hpa, current) {
             ScalingBasis::Disabled => {
                 let message = "scaling is disabled since the replica count of the target is zero";
-                self.set_condition(SCALING_ACTIVE, false, "ScalingDisabled", message);
+                self.set_condition(
+                    SCALING_ACTIVE,
+                    ConditionStatus::False,
+                    "ScalingDisabled",
+                    message,
+                );
                 (0, String::new())
             }
             ScalingBasis::OutOfBounds(desired, reason) => (desired, reason.to_owned()),
@@ -196,12 +221,20 @@ impl ScalingPlan {
                     n if n < current => "All metrics below target".to_owned(),
                     _ => String::new(),
                 };
-                let limited =
-                    history.record_and_limit_proposal(&hpa.spec, (current, proposed), self.now);
+                let limited = history.record_and_limit_proposal(
+                    &hpa.spec,
+                    ReplicaProposal { current, proposed },
+                    self.now,
+                );
                 let (why, message) = limited.stabilization_reason;
-                self.set_condition(ABLE_TO_SCALE, true, why, message);
+                self.set_condition(ABLE_TO_SCALE, ConditionStatus::True, why, message);
                 let (why, message) = limited.limit_reason;
-                self.set_condition(SCALING_LIMITED, limited.is_limited, why, message);
+                let status = if limited.is_limited {
+                    ConditionStatus::True
+                } else {
+                    ConditionStatus::False
+                };
+                self.set_condition(SCALING_LIMITED, status, why, message);
                 (limited.replicas, reason)
             }
         };
@@ -227,7 +260,7 @@ impl ScalingPlan {
             Ok(measured) => measured,
             Err(e) => {
                 let (reason, message) = e.condition;
-                self.set_condition(SCALING_ACTIVE, false, reason, message);
+                self.set_condition(SCALING_ACTIVE, ConditionStatus::False, reason, message);
                 self.warnings.push(e.event.clone());
                 self.warnings.push((FAILED, e.event.1));
                 return None;
@@ -269,7 +302,12 @@ impl ScalingPlan {
                 "the HPA was unable to compute the replica count: {}",
                 first.cause
             );
-            self.set_condition(SCALING_ACTIVE, false, first.reason, message);
+            self.set_condition(
+                SCALING_ACTIVE,
+                ConditionStatus::False,
+                first.reason,
+                message,
+            );
             let (failed, total) = (failures.len(), hpa.spec.metrics.len());
             let summary = &first.summary;
             let message = format!(
@@ -281,7 +319,12 @@ impl ScalingPlan {
         let (_, name) = highest.as_ref()?;
         let message =
             format!("the HPA was able to successfully calculate a replica count from {name}");
-        self.set_condition(SCALING_ACTIVE, true, "ValidMetricFound", message);
+        self.set_condition(
+            SCALING_ACTIVE,
+            ConditionStatus::True,
+            "ValidMetricFound",
+            message,
+        );
         highest
     }
 
@@ -291,14 +334,24 @@ impl ScalingPlan {
             "the HPA controller was able to update the target scale to {}",
             self.desired_replicas
         );
-        self.set_condition(ABLE_TO_SCALE, true, "SucceededRescale", message);
+        self.set_condition(
+            ABLE_TO_SCALE,
+            ConditionStatus::True,
+            "SucceededRescale",
+            message,
+        );
         self.last_scale_time = time_text(self.now).into();
     }
 
     /// Records that the target could not be scaled.
     pub(super) fn record_rescale_failure(&mut self, hpa: &HorizontalPodAutoscaler, why: &str) {
         let message = format!("the HPA controller was unable to update the target scale: {why}");
-        self.set_condition(ABLE_TO_SCALE, false, "FailedUpdateScale", message);
+        self.set_condition(
+            ABLE_TO_SCALE,
+            ConditionStatus::False,
+            "FailedUpdateScale",
+            message,
+        );
         self.desired_replicas = ScalingPlan::new(hpa, self.now).desired_replicas;
     }
 

@@ -63,8 +63,17 @@ impl Outcome {
 pub(super) struct NewPod {
     /// The completion index of the pod.
     pub(super) index: Option<i32>,
-    /// The numbers of counted and of ignored failures of earlier pods with this index.
-    pub(super) index_failures: Option<(i32, i32)>,
+    /// Set if the Job has a backoff limit per index.
+    pub(super) index_failures: Option<IndexFailures>,
+}
+
+/// The numbers of failures of the earlier pods with one completion index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct IndexFailures {
+    /// Failures that count towards `backoffLimitPerIndex`.
+    pub(super) counted: i32,
+    /// Failures that the pod failure policy ignores.
+    pub(super) ignored: i32,
 }
 
 /// One step of a plan.
@@ -283,18 +292,20 @@ fn new_pods(pods: &JobPods<'_>, count: usize, now: Timestamp) -> (Vec<NewPod>, O
 }
 
 /// The failure counts for the replacement of the last pod of an index.
-fn failures_of_index(pods: &JobPods<'_>, index: i32) -> (i32, i32) {
+fn failures_of_index(pods: &JobPods<'_>, index: i32) -> IndexFailures {
     let Some(pod) = pods.failed_pods_to_replace.get(&index) else {
-        return (0, 0);
+        return IndexFailures::default();
     };
-    let counts = pod.job.as_ref();
-    let (counted, ignored) =
-        counts.map_or((0, 0), |j| (j.index_failures, j.index_ignored_failures));
+    let mut failures = IndexFailures {
+        counted: pod.job.as_ref().map_or(0, |j| j.index_failures),
+        ignored: pod.job.as_ref().map_or(0, |j| j.index_ignored_failures),
+    };
     if pods.failure_effect(pod) == FailureEffect::Ignored {
-        (counted, ignored.saturating_add(1))
+        failures.ignored = failures.ignored.saturating_add(1);
     } else {
-        (counted.saturating_add(1), ignored)
+        failures.counted = failures.counted.saturating_add(1);
     }
+    failures
 }
 
 /// The new status of a Job, and the follow-up actions after it is written.

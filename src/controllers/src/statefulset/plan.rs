@@ -15,8 +15,8 @@ use serde_json::Value;
 use super::identity::{
     self, claim_names, has_identity_labels, new_claims, new_pod, ordinal, revision_of, statefulsets,
 };
-use super::retention::{self, ClaimOwnerChange};
-use crate::controller_utils::{BURST_REPLICAS, Owner, scaled_value};
+use super::retention::{self, ClaimOwnerChange, OrdinalPosition};
+use crate::controller_utils::{BURST_REPLICAS, Owner, Rounding, scaled_value};
 use crate::views::{
     ClaimRetentionPolicy, ControllerRevision, Meta, Pod, StatefulSet, StatefulSetStatus,
 };
@@ -206,8 +206,7 @@ impl Planner<'_> {
             };
         }
         for (ordinal, pod) in &condemned {
-            let is_scaled_down = true;
-            self.sync_claim_owners(*ordinal, &pod.metadata, is_scaled_down);
+            self.sync_claim_owners(*ordinal, &pod.metadata, OrdinalPosition::ScaledDown);
         }
         let is_available = |p: &&Arc<Pod>| self.is_available(p);
         let first_unavailable = (start..end)
@@ -267,7 +266,6 @@ impl Planner<'_> {
     }
 
     fn plan_replica(&mut self, ordinal: i64, pod: &Arc<Pod>) -> Flow {
-        let is_scaled_down = false;
         let is_terminating = self.is_terminating(pod);
         if pod.is_terminated() {
             // Pods are restarted whatever their exit code was: it may be due to an eviction or a reboot.
@@ -282,7 +280,7 @@ impl Planner<'_> {
                 let pod = pod.metadata.name.clone();
                 self.commands.push(Command::CreateClaims { pod, claims });
             }
-            self.sync_claim_owners(ordinal, &pod.metadata, is_scaled_down);
+            self.sync_claim_owners(ordinal, &pod.metadata, OrdinalPosition::InRange);
         }
         if self.is_monotonic && !(Self::is_ready(pod) && self.is_available(pod)) {
             return BLOCKED;
@@ -293,7 +291,7 @@ impl Planner<'_> {
                 .push(Command::SetIdentityLabels(pod.clone(), labels));
         }
         if !matches!(pod.phase.as_str(), "Pending" | "") {
-            self.sync_claim_owners(ordinal, &pod.metadata, is_scaled_down);
+            self.sync_claim_owners(ordinal, &pod.metadata, OrdinalPosition::InRange);
         }
         CONTINUE
     }
@@ -333,7 +331,11 @@ impl Planner<'_> {
         let mut deleted = Vec::new();
         if rolling.max_unavailable.is_some() {
             // `false`: a percentage is rounded down.
-            let max = scaled_value(rolling.max_unavailable.as_ref(), self.set.replicas(), false);
+            let max = scaled_value(
+                rolling.max_unavailable.as_ref(),
+                self.set.replicas(),
+                Rounding::Down,
+            );
             let available = replicas.values().filter(|p| is_available(p)).count();
             let desired = usize::try_from(self.set.replicas()).unwrap_or(0);
             let unavailable = desired.saturating_sub(available);
@@ -372,20 +374,15 @@ impl Planner<'_> {
     }
 
     /// Updates the owner references of a pod's claims according to the retention policy.
-    fn sync_claim_owners(&mut self, ordinal: i64, pod: &ObjectMeta, is_scaled_down: bool) {
+    fn sync_claim_owners(&mut self, ordinal: i64, pod: &ObjectMeta, position: OrdinalPosition) {
         let set = Owner::new(statefulsets(), &self.set.metadata);
         let pod = Owner::new(known::pods(), pod);
         for name in claim_names(self.set, ordinal) {
             let Some(claim) = (self.observed.get_claim)(&name) else {
                 continue;
             };
-            let change = retention::plan(
-                &claim.metadata,
-                self.retention_policy(),
-                set,
-                pod,
-                is_scaled_down,
-            );
+            let change =
+                retention::plan(&claim.metadata, self.retention_policy(), set, pod, position);
             if let Some(change) = change {
                 self.commands.push(Command::SetClaimOwners(claim, change));
             }

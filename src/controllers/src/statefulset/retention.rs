@@ -8,6 +8,13 @@ use crate::views::ClaimRetentionPolicy;
 
 const DELETE: &str = "Delete";
 
+/// Whether the ordinal of a pod is within the range of its StatefulSet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OrdinalPosition {
+    InRange,
+    ScaledDown,
+}
+
 /// A change of a claim's owners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimOwnerChange {
@@ -30,8 +37,7 @@ pub(super) fn is_stale(claim: &ObjectMeta, pod: &Owner<'_>) -> bool {
     reference.is_some_and(|r| r.uid != pod.metadata.uid)
 }
 
-/// Returns the change that makes the owners of a claim match the policy. `is_scaled_down` is true if the pod's ordinal is out of the set's
-/// range.
+/// Returns the change that makes the owners of a claim match the policy.
 ///
 /// The set owns a claim that is deleted together with the set; the pod owns a claim that is deleted by a scale-down.
 pub(super) fn plan(
@@ -39,7 +45,7 @@ pub(super) fn plan(
     policy: &ClaimRetentionPolicy,
     set: Owner<'_>,
     pod: Owner<'_>,
-    is_scaled_down: bool,
+    position: OrdinalPosition,
 ) -> Option<ClaimOwnerChange> {
     if is_stale(claim, &set) || is_stale(claim, &pod) {
         return None;
@@ -52,7 +58,7 @@ pub(super) fn plan(
         (when_scaled || when_deleted) && others.iter().any(|r| r.controller == Some(true));
     let owner = if has_conflict {
         None
-    } else if when_scaled && is_scaled_down {
+    } else if when_scaled && position == OrdinalPosition::ScaledDown {
         Some(pod)
     } else {
         Some(set).filter(|_| when_deleted)
@@ -96,30 +102,57 @@ mod tests {
         let pod = Owner::new(known::pods(), &pod);
         let owners = |when_scaled: &str,
                       when_deleted: &str,
-                      is_scaled_down: bool,
+                      position: OrdinalPosition,
                       before: Vec<OwnerReference>| {
             let policy = ClaimRetentionPolicy {
                 when_deleted: when_deleted.into(),
                 when_scaled: when_scaled.into(),
             };
-            let change = plan(&meta("c", before), &policy, set, pod, is_scaled_down);
+            let change = plan(&meta("c", before), &policy, set, pod, position);
             change.map(|c| c.owners.into_iter().map(|o| o.uid).collect::<Vec<_>>())
         };
         let some = |uid: &str| Some(vec![uid.to_owned()]);
-        assert_eq!(owners("Retain", "Retain", false, vec![]), None);
-        assert_eq!(owners("Retain", "Delete", true, vec![]), some("web"));
-        assert_eq!(owners("Delete", "Retain", false, vec![]), None);
-        assert_eq!(owners("Delete", "Delete", false, vec![]), some("web"));
         assert_eq!(
-            owners("Delete", "Delete", true, vec![set.controller_ref()]),
+            owners("Retain", "Retain", OrdinalPosition::InRange, vec![]),
+            None
+        );
+        assert_eq!(
+            owners("Retain", "Delete", OrdinalPosition::ScaledDown, vec![]),
+            some("web")
+        );
+        assert_eq!(
+            owners("Delete", "Retain", OrdinalPosition::InRange, vec![]),
+            None
+        );
+        assert_eq!(
+            owners("Delete", "Delete", OrdinalPosition::InRange, vec![]),
+            some("web")
+        );
+        assert_eq!(
+            owners(
+                "Delete",
+                "Delete",
+                OrdinalPosition::ScaledDown,
+                vec![set.controller_ref()]
+            ),
             some("web-0")
         );
         assert_eq!(
-            owners("Retain", "Retain", false, vec![set.controller_ref()]),
+            owners(
+                "Retain",
+                "Retain",
+                OrdinalPosition::InRange,
+                vec![set.controller_ref()]
+            ),
             Some(vec![])
         );
         assert_eq!(
-            owners("Retain", "Delete", false, vec![set.controller_ref()]),
+            owners(
+                "Retain",
+                "Delete",
+                OrdinalPosition::InRange,
+                vec![set.controller_ref()]
+            ),
             None
         );
     }
@@ -136,12 +169,15 @@ mod tests {
         let mut other = set.controller_ref();
         (other.name, other.uid) = ("other".into(), "other".into());
         let claim = meta("c", vec![other.clone(), set.controller_ref()]);
-        let change = plan(&claim, &policy, set, pod, false).expect("a conflict");
+        let change = plan(&claim, &policy, set, pod, OrdinalPosition::InRange).expect("a conflict");
         assert_eq!((change.owners, change.has_conflict), (vec![other], true));
         let mut earlier = pod.controller_ref();
         earlier.uid = "earlier".into();
         let claim = meta("c", vec![earlier]);
         assert!(is_stale(&claim, &pod));
-        assert_eq!(plan(&claim, &policy, set, pod, true), None);
+        assert_eq!(
+            plan(&claim, &policy, set, pod, OrdinalPosition::ScaledDown),
+            None
+        );
     }
 }

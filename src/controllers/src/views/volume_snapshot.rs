@@ -6,14 +6,21 @@ use kontiki_api::{ObjectMeta, Resource, interned};
 use kontiki_reconcile::volumes::ClaimReference;
 use serde::Deserialize;
 
-fn resource(plural: &'static str, kind: &'static str, namespaced: bool) -> &'static Resource {
+/// Whether the objects of a snapshot resource are in namespaces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SnapshotScope {
+    Namespaced,
+    Cluster,
+}
+
+fn resource(plural: &'static str, kind: &'static str, scope: SnapshotScope) -> &'static Resource {
     interned::resource(Resource {
         group: SNAPSHOT_GROUP,
         version: "v1",
         plural,
         singular: kind,
         kind,
-        namespaced,
+        namespaced: scope == SnapshotScope::Namespaced,
         verbs: vec!["create", "delete", "get", "list", "patch", "watch"],
         subresources: Vec::new(),
     })
@@ -69,7 +76,11 @@ pub struct SnapshotError {
 impl VolumeSnapshot {
     /// The resource `volumesnapshots`.
     pub fn resource() -> &'static Resource {
-        resource("volumesnapshots", "VolumeSnapshot", true)
+        resource(
+            "volumesnapshots",
+            "VolumeSnapshot",
+            SnapshotScope::Namespaced,
+        )
     }
 
     /// The name of the snapshot's VolumeSnapshotContent, existing or future, as upstream's snapshot controller chooses it.
@@ -133,7 +144,11 @@ pub(crate) fn split_handle(handle: &str) -> Option<(&str, &str)> {
 impl VolumeSnapshotContent {
     /// The resource `volumesnapshotcontents`.
     pub fn resource() -> &'static Resource {
-        resource("volumesnapshotcontents", "VolumeSnapshotContent", false)
+        resource(
+            "volumesnapshotcontents",
+            "VolumeSnapshotContent",
+            SnapshotScope::Cluster,
+        )
     }
 
     /// Whether this is a snapshot of a local volume: a directory on a node, from the built-in provisioner.
@@ -166,6 +181,10 @@ pub struct VolumeSnapshotClass {
 impl VolumeSnapshotClass {
     /// The resource `volumesnapshotclasses`.
     pub fn resource() -> &'static Resource {
-        resource("volumesnapshotclasses", "VolumeSnapshotClass", false)
+        resource(
+            "volumesnapshotclasses",
+            "VolumeSnapshotClass",
+            SnapshotScope::Cluster,
+        )
     }
 }

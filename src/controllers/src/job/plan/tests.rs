@@ -57,11 +57,9 @@ fn reconcile(job: &mut Job, pods: &mut Vec<Arc<Pod>>) -> usize {
             for new in new {
                 let name = format!("new-{}-{}", pods.len(), job.status.failed);
                 let mut pod = pod(&name, "Pending", new.index);
-                if let (Some(job_pods), Some((failures, ignored))) =
-                    (&mut pod.job, new.index_failures)
-                {
+                if let (Some(job_pods), Some(failures)) = (&mut pod.job, new.index_failures) {
                     (job_pods.index_failures, job_pods.index_ignored_failures) =
-                        (failures, ignored);
+                        (failures.counted, failures.ignored);
                 }
                 pods.push(Arc::new(pod));
             }
