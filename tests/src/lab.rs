@@ -11,6 +11,9 @@ use kontiki_lab::{Lab, LabNodeStatus, LabStatus, NodeRole};
 use crate::workload::MasterAddress;
 use crate::{process, wait};
 
+/// The context of a lab's kubeconfig that reaches any master.
+pub const ANY_MASTER_CONTEXT: &str = "lab";
+
 /// Deadline for a node to become ready.
 pub const READY_DEADLINE: Duration = Duration::from_secs(60);
 
@@ -95,11 +98,19 @@ impl TestLab {
         command(&self.program, &self.path(), "exec", &args)
     }
 
-    /// Runs kubectl; the context is `lab` for any master, or the name of one.
+    /// Runs kubectl against any master.
     ///
     /// # Errors
     /// kubectl fails; the message has its output.
-    pub fn kubectl(&self, context: &str, args: &[&str]) -> Result<String> {
+    pub fn kubectl(&self, args: &[&str]) -> Result<String> {
+        self.kubectl_in_context(ANY_MASTER_CONTEXT, args)
+    }
+
+    /// Runs kubectl in a context of the lab's kubeconfig: the name of a master, or [`ANY_MASTER_CONTEXT`].
+    ///
+    /// # Errors
+    /// kubectl fails; the message has its output.
+    pub fn kubectl_in_context(&self, context: &str, args: &[&str]) -> Result<String> {
         let mut c = Command::new("kubectl");
         c.arg("--kubeconfig").arg(self.lab.kubeconfig());
         c.arg("--cache-dir").arg(self.dir.path().join("kubectl"));

@@ -16,8 +16,8 @@ impl Value<'_> {
     /// Converts the value to JSON; `None` for types, library values such as URLs, and values that
     /// are too large.
     pub fn to_json(&self) -> Option<Json> {
-        let patterns = HashMap::new();
-        let json = self.to_json_with_budget(&mut Budget::new(JSON_COST_MAX, &patterns));
+        let no_compiled_regexes = HashMap::new();
+        let json = self.to_json_with_budget(&mut Budget::new(JSON_COST_MAX, &no_compiled_regexes));
         json.ok().flatten()
     }
 

@@ -16,7 +16,7 @@ pub mod launch;
 pub mod metadata;
 pub mod options;
 #[cfg(test)]
-mod reference;
+mod reference_docs_test;
 pub mod secret;
 pub mod sources;
 mod validation;

@@ -27,7 +27,7 @@ fn thread_time_ns(pid: u32, name: &str) -> Result<u64> {
 #[test]
 fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
     let lab = TestLab::start(1, &["--fake-nodes", "5"])?;
-    let kubectl = |line: &str| lab.kubectl("lab", &line.split(' ').collect::<Vec<_>>());
+    let kubectl = |line: &str| lab.kubectl(&line.split(' ').collect::<Vec<_>>());
     kubectl("create deployment web --image=example.com/web --replicas=20")?;
     kubectl("create job batch --image=example.com/batch -- exit 0")?;
     wait::until("the pods have run", DEADLINE, || {

@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs kubectl with the space-separated arguments in `line`.
 fn kubectl(lab: &TestLab, line: &str) -> Result<String> {
-    lab.kubectl("lab", &line.split_whitespace().collect::<Vec<_>>())
+    lab.kubectl(&line.split_whitespace().collect::<Vec<_>>())
 }
 
 /// Waits until the words of kubectl's output satisfy `condition`, and returns the output.
@@ -129,7 +129,7 @@ fn workloads_of_every_kind_survive_two_leader_kills() -> Result<()> {
     prepare_worker(&lab, "worker-1", "drained")?;
     prepare_worker(&lab, "worker-2", "kept")?;
 
-    lab.kubectl("lab", &["apply", "-f", WORKLOADS])?;
+    lab.kubectl(&["apply", "-f", WORKLOADS])?;
     wait_for(&lab, "get pods -l app=db -o name", |pods| !pods.is_empty())?;
     let killed = kill_leader(&lab)?;
     check_statefulset(&lab)?;

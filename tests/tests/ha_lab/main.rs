@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use kontiki_lab::PowerState;
-use kontiki_tests::lab::TestLab;
+use kontiki_tests::lab::{ANY_MASTER_CONTEXT, TestLab};
 use kontiki_tests::{process, wait};
 
 /// Deadline for the election of another leader.
@@ -39,7 +39,7 @@ fn leftovers(lab_dir: &Path) -> Result<String> {
 }
 
 fn create_config_map(lab: &TestLab, context: &str, name: &str) -> Result<String> {
-    lab.kubectl(context, &["create", "configmap", name])
+    lab.kubectl_in_context(context, &["create", "configmap", name])
 }
 
 /// Waits until a master other than `old_leader` leads.
@@ -60,8 +60,8 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
 
     // Every master serves an object that was written through another master.
     create_config_map(&lab, "master-1", "a")?;
-    for context in ["lab", "master-1", "master-2", "master-3"] {
-        lab.kubectl(context, &["get", "configmap", "a"])?;
+    for context in [ANY_MASTER_CONTEXT, "master-1", "master-2", "master-3"] {
+        lab.kubectl_in_context(context, &["get", "configmap", "a"])?;
     }
 
     // After a kill another master leads. When the killed master is back it has all writes,
@@ -73,7 +73,7 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
     create_config_map(&lab, &next, "b")?;
     lab.run("start", &[&leader])?;
     ensure!(lab.node(&leader)?.power == PowerState::On);
-    lab.kubectl(&leader, &["get", "configmap", "a", "b"])?;
+    lab.kubectl_in_context(&leader, &["get", "configmap", "a", "b"])?;
     let twice = lab
         .run("start", &[&leader])
         .expect_err("the node is running");
@@ -82,7 +82,7 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
     // After all masters are killed at once, acknowledged writes are still on the disks.
     lab.run("kill", &["master-1", "master-2", "master-3"])?;
     lab.run("heal", &[])?;
-    lab.kubectl("lab", &["get", "configmap", "a", "b"])?;
+    lab.kubectl(&["get", "configmap", "a", "b"])?;
 
     // A graceful restart.
     let leader = lab.leader()?;
@@ -117,10 +117,10 @@ fn pauses_and_partitions_last_until_they_are_healed() -> Result<()> {
     ensure!(lab.node(&leader)?.power == PowerState::Paused);
     let next = wait_for_new_leader(&lab, &leader)?;
     create_config_map(&lab, &next, "a")?;
-    create_config_map(&lab, "lab", "b")?;
+    create_config_map(&lab, ANY_MASTER_CONTEXT, "b")?;
     lab.run("resume", &[&leader])?;
     lab.wait_ready()?;
-    lab.kubectl(&leader, &["get", "configmap", "a", "b"])?;
+    lab.kubectl_in_context(&leader, &["get", "configmap", "a", "b"])?;
 
     // A leader without a quorum that clients still reach serves neither reads nor writes.
     for (direction, word) in [
@@ -139,7 +139,7 @@ fn pauses_and_partitions_last_until_they_are_healed() -> Result<()> {
         let name = format!("while-{direction}");
         create_config_map(&lab, &next, &name)?;
         let start = Instant::now();
-        let stale = lab.kubectl(&leader, &["get", "configmap", &name]);
+        let stale = lab.kubectl_in_context(&leader, &["get", "configmap", &name]);
         // The old leader may respond correctly if packets still pass in one direction, but must
         // never say that the object does not exist.
         if let Err(e) = stale {
@@ -152,7 +152,7 @@ fn pauses_and_partitions_last_until_they_are_healed() -> Result<()> {
         );
         lab.run("heal", &[&leader])?;
         ensure!(lab.node(&leader)?.faults.is_empty());
-        lab.kubectl(&leader, &["get", "configmap", &name])?;
+        lab.kubectl_in_context(&leader, &["get", "configmap", &name])?;
     }
 
     // Only one link is cut.
@@ -195,7 +195,7 @@ fn the_virtual_ip_moves_to_a_healthy_master() -> Result<()> {
             held_by_the_leader,
         )
     };
-    create_config_map(&lab, "lab", "a")?;
+    create_config_map(&lab, ANY_MASTER_CONTEXT, "a")?;
     let mut leader = wait_until_leader_has_address()?;
     // A paused master cannot remove the address itself; a killed master loses it.
     for fault in ["pause", "kill"] {
@@ -263,14 +263,14 @@ fn five_masters_survive_the_loss_of_two() -> Result<()> {
     let next = wait_for_new_leader(&lab, &leader)?;
     create_config_map(&lab, &next, "a")?;
     lab.run("heal", &[])?;
-    lab.kubectl(&leader, &["get", "configmap", "a"])?;
+    lab.kubectl_in_context(&leader, &["get", "configmap", "a"])?;
     Ok(())
 }
 
 #[test]
 fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()> {
     let lab = TestLab::start(1, &[])?;
-    create_config_map(&lab, "lab", "a")?;
+    create_config_map(&lab, ANY_MASTER_CONTEXT, "a")?;
     let program = process::kontiki_path()?;
     let args = ["lab", "up", "--masters", "1", "--dir"];
     let dir = lab.path().display().to_string();
@@ -296,7 +296,7 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
     );
 
     up()?;
-    create_config_map(&lab, "lab", "b")?;
+    create_config_map(&lab, ANY_MASTER_CONTEXT, "b")?;
     let supervisor: serde_json::Value =
         serde_json::from_slice(&std::fs::read(lab.path().join("supervisor.json"))?)?;
     let pid = supervisor["pid"].as_u64().context("a process")?;
@@ -313,7 +313,7 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
     let refused = lab.run("status", &[]).expect_err("the lab is not running");
     ensure!(refused.to_string().contains("is not running"), "{refused}");
     up()?;
-    lab.kubectl("lab", &["get", "configmap", "b"])?;
+    lab.kubectl(&["get", "configmap", "b"])?;
     Ok(())
 }
 

@@ -41,14 +41,14 @@ fn import_image(lab: &TestLab) -> Result<()> {
 fn run_pod(lab: &TestLab, name: &str, script: &str) -> Result<()> {
     let image = format!("--image={IMAGE}");
     let run = ["run", name, &image, "--image-pull-policy=Never", "--"];
-    lab.kubectl("lab", &[&run[..], &["sh", "-c", script]].concat())?;
+    lab.kubectl(&[&run[..], &["sh", "-c", script]].concat())?;
     Ok(())
 }
 
 fn wait_for_jsonpath(lab: &TestLab, object: &str, fields: &str, expected: &str) -> Result<()> {
     let output = format!("--output=jsonpath={fields}");
     until(&format!("{object} is {expected}"), DEADLINE, || {
-        let found = lab.kubectl("lab", &["get", object, &output])?;
+        let found = lab.kubectl(&["get", object, &output])?;
         ensure!(found == expected, "the value is {found}\n{}", lab.logs());
         Ok(())
     })

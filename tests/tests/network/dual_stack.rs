@@ -20,10 +20,7 @@ const NODE_PORT: u16 = 30080;
 
 /// The two addresses at a JSONPath of an object: IPv6 (the primary family), then IPv4.
 fn addresses(lab: &TestLab, object: &str, path: &str) -> Result<[IpAddr; 2]> {
-    let text = lab.kubectl(
-        "lab",
-        &["get", object, "-o", &format!("jsonpath={{{path}}}")],
-    )?;
+    let text = lab.kubectl(&["get", object, "-o", &format!("jsonpath={{{path}}}")])?;
     let (first, second) = text
         .split_once(' ')
         .with_context(|| format!("{object} has {text:?}"))?;
@@ -66,7 +63,7 @@ fn pods_services_and_dns_work_with_both_ip_families() -> Result<()> {
     )?;
     let path = manifest.path().to_str().context("a path")?;
     wait::until("the objects are accepted", DEADLINE, || {
-        lab.kubectl("lab", &["apply", "-f", path])
+        lab.kubectl(&["apply", "-f", path])
     })?;
 
     let (client, _) = wait_for_pod_network(&lab, "client", "worker-1")?;
@@ -113,6 +110,6 @@ fn pods_services_and_dns_work_with_both_ip_families() -> Result<()> {
         ensure!(found == [name], "{ip}: {found:?}");
     }
     // The master connects to the kubelet at its IPv6 address.
-    lab.kubectl("lab", &["logs", "web"])?;
+    lab.kubectl(&["logs", "web"])?;
     Ok(())
 }

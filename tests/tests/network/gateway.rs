@@ -48,7 +48,7 @@ fn the_sample_answers_through_an_ingress_and_a_gateway() -> Result<()> {
     let (manifest, ca_file) = (format!("{dir}/routes.json"), format!("{dir}/ca.crt"));
     std::fs::write(&manifest, routes(&ca)?.to_string())?;
     std::fs::write(&ca_file, ca.cert_pem())?;
-    lab.kubectl("lab", &["apply", "-f", SAMPLE_MANIFEST, "-f", &manifest])?;
+    lab.kubectl(&["apply", "-f", SAMPLE_MANIFEST, "-f", &manifest])?;
 
     for worker in ["192.0.2.51", "[2001:db8::51]"] {
         for url in [

@@ -18,16 +18,13 @@ const FIREWALL: &str = "add table ip firewall; add chain ip firewall input { typ
 fn run_pod(lab: &TestLab, worker: &str) -> Result<()> {
     let overrides =
         format!(r#"{{"spec": {{"nodeName": "{worker}", "terminationGracePeriodSeconds": 1}}}}"#);
-    lab.kubectl(
-        "lab",
-        &[
-            "run",
-            worker,
-            "--image=nginx:stable",
-            "--overrides",
-            &overrides,
-        ],
-    )?;
+    lab.kubectl(&[
+        "run",
+        worker,
+        "--image=nginx:stable",
+        "--overrides",
+        &overrides,
+    ])?;
     Ok(())
 }
 
@@ -35,7 +32,7 @@ fn run_pod(lab: &TestLab, worker: &str) -> Result<()> {
 fn check_page(lab: &TestLab, from: &str, ip: &str) -> Result<()> {
     let url = format!("http://{ip}/");
     let wget = ["exec", from, "--", "timeout", "3", "wget", "-qO-", &url];
-    let page = lab.kubectl("lab", &wget)?;
+    let page = lab.kubectl(&wget)?;
     ensure!(page.contains("Welcome to nginx!"), "{page}");
     Ok(())
 }
@@ -56,7 +53,7 @@ fn pods_reach_each_other_across_workers_and_masters_reach_them_through_tunnels()
         .map(|pod| {
             let get = ["get", "pod", pod, "-o", "jsonpath={.status.podIP}"];
             wait::until("the pod has an address", DEADLINE, || {
-                let ip = lab.kubectl("lab", &get)?;
+                let ip = lab.kubectl(&get)?;
                 ensure!(!ip.is_empty(), "the pod has no IP yet");
                 Ok(ip)
             })
@@ -67,7 +64,7 @@ fn pods_reach_each_other_across_workers_and_masters_reach_them_through_tunnels()
             check_page(&lab, WORKERS[from], &ips[to])
         })?;
         // The server's log has the client's address.
-        let log = lab.kubectl("lab", &["logs", WORKERS[to]])?;
+        let log = lab.kubectl(&["logs", WORKERS[to]])?;
         ensure!(log.contains(&ips[from]), "{log}");
     }
 
@@ -77,7 +74,7 @@ fn pods_reach_each_other_across_workers_and_masters_reach_them_through_tunnels()
     })?;
     // The master runs no pods, and has no route to any.
     let proxy = "/api/v1/namespaces/default/pods/worker-2:80/proxy/";
-    let page = lab.kubectl("lab", &["get", "--raw", proxy])?;
+    let page = lab.kubectl(&["get", "--raw", proxy])?;
     ensure!(page.contains("Welcome to nginx!"), "{page}");
     Ok(())
 }

@@ -47,7 +47,7 @@ impl LabWorker {
         let pid = lab.lab().host_pid(&name)?;
         let pod = wait::until("the pod has a network", DEADLINE, || {
             let ip = ["get", "pod", &pod, "-o", "jsonpath={.status.podIP}"];
-            NetworkHandle::for_pod(&pod, pid, lab.kubectl("lab", &ip)?.parse()?)
+            NetworkHandle::for_pod(&pod, pid, lab.kubectl(&ip)?.parse()?)
         })?;
         Ok(LabWorker {
             address: lab.node(&name)?.address.parse()?,
@@ -131,7 +131,7 @@ fn check_services(lab: &TestLab, workers: &[&LabWorker], outside: &OutsideMachin
     let pods: BTreeSet<&str> = workers.iter().map(|w| w.pod.name()).collect();
     let nodes: BTreeSet<Ipv4Addr> = workers.iter().map(|w| w.address).collect();
     let addresses = "jsonpath={.status.loadBalancer.ingress[*].ip}";
-    let balancers = lab.kubectl("lab", &["get", "service", "load-balancer", "-o", addresses])?;
+    let balancers = lab.kubectl(&["get", "service", "load-balancer", "-o", addresses])?;
     let balancers = balancers.split_whitespace().map(str::parse);
     let balancers: BTreeSet<Ipv4Addr> = balancers.collect::<Result<_, _>>()?;
     ensure!(balancers == nodes, "the load balancer is {balancers:?}");
@@ -170,13 +170,13 @@ fn check_services(lab: &TestLab, workers: &[&LabWorker], outside: &OutsideMachin
 fn services_answer_on_all_nodes_also_after_the_loss_of_a_master_and_a_worker() -> Result<()> {
     let lab = TestLab::start(3, &["--workers", "2"])?;
     let outside = OutsideMachine::connect(&lab)?;
-    lab.kubectl("lab", &["apply", "-f", SERVICES])?;
+    lab.kubectl(&["apply", "-f", SERVICES])?;
     for n in 1..=2 {
         let overrides = format!(r#"{{"spec": {{"nodeName": "worker-{n}"}}}}"#);
         let (name, image) = (format!("web-{n}"), format!("--image={}", pause::IMAGE));
         let pod = ["run", &name, &image, "--image-pull-policy=Never"];
         let more = ["--labels=app=web", "--overrides", &overrides];
-        lab.kubectl("lab", &[&pod[..], &more].concat())?;
+        lab.kubectl(&[&pod[..], &more].concat())?;
     }
     let (first, second) = (LabWorker::find(&lab, 1)?, LabWorker::find(&lab, 2)?);
     wait::until("everything answers", DEADLINE, || {

@@ -25,7 +25,7 @@ fn shell(lab: &TestLab, line: &str) -> Result<String> {
 fn ready_condition(lab: &TestLab) -> Result<String> {
     let condition = r#"{.status.conditions[?(@.type=="Ready")]['status','reason','message']}"#;
     let condition = format!("jsonpath={condition}");
-    lab.kubectl("lab", &["get", "node", NODE, "-o", &condition])
+    lab.kubectl(&["get", "node", NODE, "-o", &condition])
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn a_node_without_the_built_in_pod_network_uses_the_installed_cni_plugin() -> Re
     );
 
     let range = ["get", "node", NODE, "-o", "jsonpath={.spec.podCIDR}"];
-    let ipam = json!({"type": "host-local", "ranges": [[{"subnet": lab.kubectl("lab", &range)?}]]});
+    let ipam = json!({"type": "host-local", "ranges": [[{"subnet": lab.kubectl(&range)?}]]});
     let bridge = json!({"type": "bridge", "bridge": BRIDGE, "isGateway": true, "ipam": ipam});
     let list = json!({"cniVersion": "0.4.0", "name": "foreign", "plugins": [bridge]});
     // Renamed into place, as installers do it.
@@ -70,11 +70,11 @@ fn a_node_without_the_built_in_pod_network_uses_the_installed_cni_plugin() -> Re
     })?;
 
     let image = format!("--image={}", pause::IMAGE);
-    lab.kubectl("lab", &["run", "web", &image, "--image-pull-policy=Never"])?;
+    lab.kubectl(&["run", "web", &image, "--image-pull-policy=Never"])?;
     let node = lab.lab().host_pid(NODE)?;
     let pod = wait::until("the pod has a network", DEADLINE, || {
         let ip = ["get", "pod", "web", "-o", "jsonpath={.status.podIP}"];
-        let ip = lab.kubectl("lab", &ip)?.parse()?;
+        let ip = lab.kubectl(&ip)?.parse()?;
         Ok((NetworkHandle::for_pod("web", node, ip)?, ip))
     })?;
     let _server = HostnameServer::start(&pod.0, PORT)?;

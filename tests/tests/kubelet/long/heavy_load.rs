@@ -24,7 +24,7 @@ fn logs_are_rotated(lab: &TestLab) -> Result<()> {
         "the flood has ended, and its log is rotated",
         DEADLINE,
         || {
-            lab.kubectl("lab", &["logs", "flood", "--tail=1"])?;
+            lab.kubectl(&["logs", "flood", "--tail=1"])?;
             run_in_worker(
                 lab,
                 "cd /var/log/pods/default_flood_*/flood; test $(ls | wc -l) -ge 2; test $(ls | wc -l) -le 5; \
@@ -32,7 +32,7 @@ fn logs_are_rotated(lab: &TestLab) -> Result<()> {
             )
         },
     )?;
-    lab.kubectl("lab", &["delete", "pod", "flood", "--grace-period=1"])?;
+    lab.kubectl(&["delete", "pod", "flood", "--grace-period=1"])?;
     until("the logs are removed", DEADLINE, || {
         run_in_worker(lab, "! ls /var/log/pods | grep flood")
     })
@@ -43,17 +43,14 @@ fn each_exec_gets_its_own_output(lab: &TestLab) -> Result<()> {
         let exec = |n: usize| {
             scope.spawn(move || {
                 let text = n.to_string();
-                let output = lab.kubectl(
-                    "lab",
-                    &[
-                        "exec",
-                        "--request-timeout=100s",
-                        "neighbour",
-                        "--",
-                        "echo",
-                        &text,
-                    ],
-                )?;
+                let output = lab.kubectl(&[
+                    "exec",
+                    "--request-timeout=100s",
+                    "neighbour",
+                    "--",
+                    "echo",
+                    &text,
+                ])?;
                 ensure!(output.trim() == text, "exec {n} printed {output:?}");
                 Ok(())
             })
@@ -77,27 +74,21 @@ fn a_pod_whose_volume_directories_were_removed_can_be_deleted(lab: &TestLab) -> 
         ],
     }});
     let overrides = format!("--overrides={spec}");
-    lab.kubectl("lab", &["run", "bereft", "--image=none", &overrides])?;
+    lab.kubectl(&["run", "bereft", "--image=none", &overrides])?;
     wait_for_jsonpath(lab, "pod/bereft", PHASE_AND_RESTARTS, "Running 0")?;
-    let uid = lab.kubectl(
-        "lab",
-        &["get", "pod/bereft", "--output=jsonpath={.metadata.uid}"],
-    )?;
+    let uid = lab.kubectl(&["get", "pod/bereft", "--output=jsonpath={.metadata.uid}"])?;
     let dir = format!("/var/lib/kontiki/kubelet/pods/{uid}");
     run_in_worker(
         lab,
         &format!("rm -r /run/vanishing {dir}/volumes/*empty-dir/lost"),
     )?;
-    lab.kubectl(
-        "lab",
-        &[
-            "delete",
-            "pod",
-            "bereft",
-            "--grace-period=1",
-            "--timeout=100s",
-        ],
-    )?;
+    lab.kubectl(&[
+        "delete",
+        "pod",
+        "bereft",
+        "--grace-period=1",
+        "--timeout=100s",
+    ])?;
     until("no directory or mount is left", DEADLINE, || {
         run_in_worker(
             lab,
