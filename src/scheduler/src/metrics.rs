@@ -46,7 +46,7 @@ impl SchedulerMetrics {
         self.attempt_seconds.observe(took.as_secs_f64());
     }
 
-    pub(crate) fn pending_pods(&self, counts: PendingPodCounts) {
+    pub(crate) fn set_pending_pods(&self, counts: PendingPodCounts) {
         for (queue, n) in [
             ("active", counts.active),
             ("backoff", counts.backoff),

@@ -184,7 +184,7 @@ impl SchedulingLoop {
         // The pod is taken and assumed under one lock: its deletion comes either before or after both.
         let mut state = self.state.lock();
         let pod = state.queue.pop(Instant::now());
-        self.metrics.pending_pods(state.queue.pending_pods());
+        self.metrics.set_pending_pods(state.queue.pending_pods());
         let pod = pod.ok_or_else(|| state.queue.next_retry_time())?;
         let scheduled = self.schedule_and_assume(&mut state, &pod);
         Ok((pod, scheduled))

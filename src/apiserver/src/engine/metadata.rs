@@ -281,10 +281,10 @@ pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Erro
         }
     }
     // Upstream validates the metadata of some kinds twice, and reports each error twice.
-    if kind.options.upstream_metadata_error_repeats > 2 {
+    if kind.options.label_and_annotation_validations_per_update > 2 {
         errors.extend(errors.clone());
     }
-    for _ in 0..kind.options.upstream_metadata_error_repeats {
+    for _ in 0..kind.options.label_and_annotation_validations_per_update {
         validate_common_fields(new, &meta, kind, &mut errors);
     }
     errors

@@ -166,12 +166,11 @@ mod tests {
             ("shop", "other", false),
             // The class is not the default one.
             ("shop", "classless", false),
-            ("shop", "", false),
             ("certs", "wildcard", true),
             ("certs", "stolen", false),
             ("certs", "foreign", false),
         ] {
-            let decision = !secret.is_empty() && references_secret(namespace, secret, &objects);
+            let decision = references_secret(namespace, secret, &objects);
             assert_eq!(decision, expected, "{namespace}/{secret}");
         }
     }

@@ -92,7 +92,7 @@ fn not_found(
 ) -> ApiError {
     let ContainerRef {
         pod: name,
-        newest_container_id: container,
+        container_name: container,
         ..
     } = container;
     let Some(pod) = pod else {
@@ -162,7 +162,7 @@ pub(super) async fn handle(
     let found = container_ref.list_containers(&state.runtime).await?;
     let no_log = || not_found(&container_ref, previous, pod, pods.is_some());
     let container =
-        select(&found, previous, pod, container_ref.newest_container_id).ok_or_else(no_log)?;
+        select(&found, previous, pod, container_ref.container_name).ok_or_else(no_log)?;
     let request = cri::ContainerStatusRequest {
         container_id: container.id.clone(),
         verbose: false,
@@ -189,7 +189,7 @@ pub(super) async fn handle(
         Err(e) => {
             return Err(ApiError::internal(format!(
                 "the log of container {:?} cannot be read: {e}",
-                container_ref.newest_container_id
+                container_ref.container_name
             )));
         }
     };
@@ -288,7 +288,7 @@ mod tests {
             namespace: "n",
             pod: "p",
             uid: None,
-            newest_container_id: "c",
+            container_name: "c",
         };
         let of = |previous, pod: Option<&Pod>| {
             let e = not_found(&container, previous, pod, true);
@@ -309,7 +309,7 @@ mod tests {
             r#"previous terminated container "c" in pod "p" not found"#
         );
         let other = ContainerRef {
-            newest_container_id: "d",
+            container_name: "d",
             ..container
         };
         assert_eq!(not_found(&other, false, Some(&waiting), true).code(), 404);

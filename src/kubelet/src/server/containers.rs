@@ -16,7 +16,7 @@ pub(super) struct ContainerRef<'a> {
     /// The pod UID, which is optional in paths.
     pub(super) uid: Option<&'a str>,
     /// The container name; empty if the request is for a pod.
-    pub(super) newest_container_id: &'a str,
+    pub(super) container_name: &'a str,
 }
 
 impl ContainerRef<'_> {
@@ -26,8 +26,8 @@ impl ContainerRef<'_> {
             (POD_NAME_LABEL, self.pod),
         ];
         labels.extend(self.uid.map(|u| (POD_UID_LABEL, u)));
-        if !self.newest_container_id.is_empty() {
-            labels.push((CONTAINER_NAME_LABEL, self.newest_container_id));
+        if !self.container_name.is_empty() {
+            labels.push((CONTAINER_NAME_LABEL, self.container_name));
         }
         labels
             .into_iter()
@@ -60,7 +60,7 @@ impl ContainerRef<'_> {
         let missing = || {
             ApiError::new(
                 Reason::NotFound,
-                format!("container not found ({:?})", self.newest_container_id),
+                format!("container not found ({:?})", self.container_name),
             )
         };
         newest.map(|c| c.id).ok_or_else(missing)

@@ -91,7 +91,7 @@ impl<'a> Route<'a> {
                 namespace,
                 pod,
                 uid,
-                newest_container_id: container,
+                container_name: container,
             })
         };
         Some(match (parts[0], &parts[1..]) {
@@ -258,7 +258,7 @@ mod tests {
             namespace: "n",
             pod: "p",
             uid: None,
-            newest_container_id: "c",
+            container_name: "c",
         };
         assert_eq!(
             Route::parse("/containerLogs/n/p/c"),
@@ -277,7 +277,7 @@ mod tests {
             Some(Route::Stream(StreamKind::Attach, with_uid))
         );
         let pod = ContainerRef {
-            newest_container_id: "",
+            container_name: "",
             ..container
         };
         assert_eq!(

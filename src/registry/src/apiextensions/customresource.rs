@@ -45,7 +45,7 @@ impl CustomResource {
             allow_unconditional_update: false,
             allow_unqualified_finalizers: true,
             deprecation_warning: warning.map(interned::text),
-            upstream_metadata_error_repeats: 2,
+            label_and_annotation_validations_per_update: 2,
             ..KindOptions::default()
         };
         let (mut columns, mut cells) = (vec![NAME], Vec::new());

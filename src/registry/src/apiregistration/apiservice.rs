@@ -32,7 +32,7 @@ impl Strategy for ApiService {
         KindOptions {
             categories: &["api-extensions"],
             allow_unconditional_update: false,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

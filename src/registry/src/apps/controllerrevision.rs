@@ -27,7 +27,7 @@ static COLUMNS: [Column; 4] = [
 impl Strategy for ControllerRevision {
     fn options(&self) -> KindOptions {
         KindOptions {
-            upstream_metadata_error_repeats: 5,
+            label_and_annotation_validations_per_update: 5,
             ..KindOptions::default()
         }
     }

@@ -60,7 +60,7 @@ impl Strategy for Job {
             categories: &["all"],
             has_generation: true,
             garbage_collection: GarbageCollectionPolicy::OrphanDependents,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             propagation_warning: Some(
                 "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning",
             ),

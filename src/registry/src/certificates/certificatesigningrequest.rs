@@ -45,7 +45,7 @@ impl Strategy for CertificateSigningRequest {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["csr"],
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

@@ -28,7 +28,7 @@ impl Strategy for ConfigMap {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["cm"],
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

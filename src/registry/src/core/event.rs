@@ -89,7 +89,7 @@ impl Strategy for Event {
             short_names: &["ev"],
             allow_create_on_update: true,
             garbage_collection: GarbageCollectionPolicy::Unsupported,
-            upstream_metadata_error_repeats: if self.is_events_group { 3 } else { 2 },
+            label_and_annotation_validations_per_update: if self.is_events_group { 3 } else { 2 },
             ..KindOptions::default()
         }
     }

@@ -30,7 +30,7 @@ impl Strategy for Namespace {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["ns"],
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             has_spec_finalizers: true,
             ..KindOptions::default()
         }

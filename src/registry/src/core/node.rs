@@ -58,7 +58,7 @@ impl Strategy for Node {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["no"],
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

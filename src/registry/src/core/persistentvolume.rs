@@ -100,7 +100,7 @@ impl Strategy for PersistentVolume {
         KindOptions {
             short_names: &["pv"],
             returns_deleted_object: true,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             unsupported: &[Unsupported::Field(
                 &["spec", "fc"],
                 VOLUME_NOT_MOUNTED_WARNING,

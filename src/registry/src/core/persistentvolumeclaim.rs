@@ -75,7 +75,7 @@ impl Strategy for PersistentVolumeClaim {
         KindOptions {
             short_names: &["pvc"],
             returns_deleted_object: true,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

@@ -34,7 +34,7 @@ impl Strategy for Pod {
             categories: &["all"],
             has_generation: true,
             returns_deleted_object: true,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             unsupported: &[Unsupported::Field(
                 &["spec", "volumes", "*", "fc"],
                 VOLUME_NOT_MOUNTED_WARNING,

@@ -34,7 +34,7 @@ static COLUMNS: [Column; 4] = [
 impl Strategy for Secret {
     fn options(&self) -> KindOptions {
         KindOptions {
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

@@ -15,7 +15,7 @@ impl Strategy for ServiceAccount {
         KindOptions {
             short_names: &["sa"],
             returns_deleted_object: true,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

@@ -41,7 +41,7 @@ impl Strategy for Ingress {
         KindOptions {
             short_names: &["ing"],
             has_generation: true,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

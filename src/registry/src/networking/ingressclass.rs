@@ -32,7 +32,7 @@ impl Strategy for IngressClass {
     fn options(&self) -> KindOptions {
         KindOptions {
             has_generation: true,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

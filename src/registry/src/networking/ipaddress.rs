@@ -28,7 +28,7 @@ impl Strategy for IpAddress {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["ip"],
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

@@ -21,7 +21,7 @@ impl Strategy for RuntimeClass {
         KindOptions {
             allow_create_on_update: true,
             allow_unconditional_update: false,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

@@ -47,7 +47,7 @@ impl Strategy for PodDisruptionBudget {
             short_names: &["pdb"],
             has_generation: true,
             allow_unconditional_update: false,
-            upstream_metadata_error_repeats: 2,
+            label_and_annotation_validations_per_update: 2,
             ..KindOptions::default()
         }
     }

@@ -50,7 +50,7 @@ impl Strategy for RoleBinding {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_create_on_update: true,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

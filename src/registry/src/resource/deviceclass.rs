@@ -18,7 +18,7 @@ impl Strategy for DeviceClass {
         KindOptions {
             has_generation: true,
             returns_deleted_object: true,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             has_costly_validation: true,
             ..KindOptions::default()
         }

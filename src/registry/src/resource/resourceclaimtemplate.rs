@@ -17,7 +17,7 @@ impl Strategy for ResourceClaimTemplate {
     fn options(&self) -> KindOptions {
         KindOptions {
             returns_deleted_object: true,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             has_costly_validation: true,
             ..KindOptions::default()
         }

@@ -17,7 +17,7 @@ impl Strategy for CsiStorageCapacity {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_unconditional_update: false,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

@@ -43,7 +43,7 @@ impl Strategy for StorageClass {
         KindOptions {
             short_names: &["sc"],
             returns_deleted_object: true,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }

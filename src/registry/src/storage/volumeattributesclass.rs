@@ -26,7 +26,7 @@ impl Strategy for VolumeAttributesClass {
         KindOptions {
             short_names: &["vac"],
             returns_deleted_object: true,
-            upstream_metadata_error_repeats: 4,
+            label_and_annotation_validations_per_update: 4,
             ..KindOptions::default()
         }
     }
