@@ -248,7 +248,10 @@ mod tests {
     #[test]
     fn snapshots_of_other_drivers_are_not_written() {
         let mut foreign = snapshot("cloud", &[]);
-        assert!(planned_step_text(&foreign, None).starts_with("Some(Wait(\"ExternalSnapshotting"));
+        assert!(
+            planned_step_text(&foreign, None)
+                .starts_with("Some(RecordWaitingEvent(\"ExternalSnapshotting")
+        );
         foreign["status"] = json!({"readyToUse": false});
         assert_eq!(planned_step_text(&foreign, None), "None");
         foreign["metadata"]["deletionTimestamp"] = "now".into();
