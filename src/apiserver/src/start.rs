@@ -158,7 +158,7 @@ impl RunningApiServer {
 
 impl std::fmt::Debug for RunningApiServer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Running")
+        f.debug_struct("RunningApiServer")
             .field("local_addresses", &self.local_addresses)
             .finish_non_exhaustive()
     }
