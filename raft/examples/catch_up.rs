@@ -1,5 +1,7 @@
 //! Measures how long a new member takes to receive a big state, and how that affects writers.
 //!
+//! The values are pseudorandom: `incompressible_bytes(seed, length)`.
+//!
 //! `cargo run --release --example catch_up -- [MEGABYTES] [WRITERS]`
 
 #[path = "../tests/cluster/support.rs"]

@@ -177,6 +177,7 @@ impl Recovery {
         if let Some(leftover) = staging::remove_or_move_aside(&staged)? {
             tracing::warn!(path = %leftover.display(), "an interrupted recovery has left this directory; it is not needed if this one succeeds");
         }
+        // No cluster id is given, so the directory gets a new one.
         let mut dir = DataDir::open(&staged, None, &Bootstrap::NewCluster)?;
         let database = dir.database_path();
         self.db
@@ -257,6 +258,7 @@ fn newest_membership(
     path: &Path,
 ) -> Result<openraft::Membership<u64, Member>, OpenError> {
     let mut membership = applied.membership.membership().clone();
+    // Pinning keeps the database open while its rows are read. `None`: the rows have no end key.
     let db = db.pin();
     let mut rows = db.rows(ColumnFamily::Log, None);
     rows.seek(keys::log(applied.last.map_or(0, |last| last.index + 1)));

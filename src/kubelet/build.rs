@@ -14,6 +14,7 @@ fn main() {
     ];
     // The kubelet itself serves some or all services of these files.
     let served_files = ["device_plugin.proto", "pod_resources.proto"];
+    // `health.proto` is gRPC's health checking protocol, for the gRPC probes of containers.
     for f in client_files
         .iter()
         .chain(&served_files)
@@ -26,6 +27,7 @@ fn main() {
         .build_server(false)
         .compile_fds(compile(&[&client_files[..], &["health.proto"]].concat()))
         .expect("code can be generated");
+    // `v1beta1` is the package of the device plugin API. Its allocation responses are saved in a checkpoint file.
     tonic_prost_build::configure()
         .type_attribute(
             ".v1beta1",

@@ -121,6 +121,7 @@ impl Fault {
             }
             Fault::RestartLeader => cluster.restart(&target)?,
             Fault::PauseLeader => cluster.pause(&target)?,
+            // An empty list cuts the target from all other nodes.
             Fault::CutLeader => cluster.partition(&target, &[], Direction::Both)?,
             Fault::CutLeaderInbound | Fault::CutFollowerInbound => {
                 cluster.partition(&target, &[], Direction::In)?;
@@ -205,6 +206,7 @@ pub struct FaultReport {
 /// # Errors
 /// The lab cannot be used, or the cluster did not come back after a fault.
 pub fn run(plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Result<FaultReport> {
+    // The lab gets no extra command-line arguments.
     let lab = TestLab::start(plan.masters, &[])?;
     progress(&format!(
         "{} masters are ready after {:?}; seed {}",
@@ -240,6 +242,7 @@ fn run_in(lab: &TestLab, plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Re
         } else {
             std::thread::park_timeout(fault_duration);
         }
+        // `heal(None)` ends the faults of all nodes.
         let heal_started = Instant::now();
         lab.lab()
             .heal(None)
@@ -287,6 +290,7 @@ fn run_in(lab: &TestLab, plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Re
 fn wait_healthy(lab: &TestLab) -> Result<()> {
     wait::until("all masters are healthy", READY_DEADLINE, || {
         let nodes = lab.lab().status()?.nodes;
+        // The number of voters is kept odd, so one of an even number of masters stays a learner.
         let odd = nodes.len() % 2 == 1;
         let are_all_healthy = nodes.iter().all(|n| {
             n.ready
@@ -343,6 +347,7 @@ impl FaultReport {
             count(&|c| writes(c, |o| o == Outcome::Refused)),
             count(&|c| writes(c, |o| o == Outcome::Unknown)),
         ));
+        // The history of each watcher. It has one segment, and another each time that the watcher had to list again.
         let watched = &self.history.watched;
         let events: usize = watched
             .iter()

@@ -41,6 +41,7 @@ impl TestMaster {
     pub fn new(program: &Path, n: u8) -> Result<TestMaster> {
         let address = Ipv4Addr::new(192, 0, 2, 100 + n);
         let mut machine = TestMachine::new(program, &format!("m{n}"), address)?;
+        // The only controller that runs signs the ConfigMap `cluster-info` with the bootstrap tokens.
         machine.add_option("--controllers", "bootstrap-signer-controller");
         Ok(TestMaster(machine))
     }

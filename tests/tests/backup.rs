@@ -38,6 +38,7 @@ fn expect_refusal(master: &TestMaster, address: &str, args: &[&str]) -> Result<S
     }
 }
 
+/// The address of the master that `TestMaster::new` creates for the number `n`. Its name is `m<n>`.
 fn address(n: u8) -> String {
     format!("192.0.2.{}", 100 + n)
 }

@@ -242,6 +242,7 @@ async fn wait_reconciled(api: &Api<DynamicObject>, changes: i64) -> Result<()> {
 
 fn start_masters() -> Result<Vec<TestMaster>> {
     let program = process::kontiki_path()?;
+    // The number determines the master's name (`m1`) and its address.
     let mut first = TestMaster::new(&program, 1)?;
     first.start(&["server"])?;
     let line = [

@@ -1,4 +1,6 @@
 //! Conformance checks for every store: reads at earlier revisions, paging and compaction.
+//!
+//! `get` and `range` take the revision to read at (`None`: the newest), and `range` also a limit on the number of keys (0: none).
 
 use bytes::Bytes;
 

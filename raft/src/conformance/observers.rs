@@ -18,6 +18,7 @@ struct RecordingObserver {
 impl Observer for RecordingObserver {
     fn replace_state(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
         assert!(self.state_revision.lock().replace(revision).is_none());
+        // The parts are consecutive key ranges of the state, which threads could read in parallel.
         self.state.lock().extend(parts.into_iter().flatten());
     }
 

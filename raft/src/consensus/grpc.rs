@@ -312,6 +312,7 @@ async fn serve(
 }
 
 struct PeerService {
+    /// Empty until this master has started; requests are refused until then.
     handler: Arc<PeerHandlerCell>,
 }
 

@@ -67,6 +67,7 @@ impl Maintenance {
             expire_at: Instant::now(),
             purge_at: Instant::now(),
         };
+        // The published revision is the newest whose changes all observers have received.
         let mut revision_one_interval_ago = self.core.observers.published_revision();
         loop {
             let is_leader = raft.is_leader();
@@ -104,6 +105,7 @@ impl Maintenance {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
+            // The log is purged in extents: runs of entries that are closed at about this age.
             due.purge_at = now + LOG_EXTENT_AGE_MAX;
             if now >= due.expire_at {
                 due.expire_at = now + EXPIRE_INTERVAL_MIN;

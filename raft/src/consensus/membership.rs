@@ -35,6 +35,7 @@ pub(crate) struct MembershipController {
     /// Held during a change: concurrent changes could leave a joint configuration behind.
     change_lock: tokio::sync::Mutex<()>,
     wake: Notify,
+    /// Measures how long the current Raft term has lasted.
     term_clock: TermClock,
     /// Whether Raft's timer ticks. A sole member needs neither heartbeats nor elections.
     ticks_enabled: AtomicBool,
@@ -325,6 +326,7 @@ impl MembershipController {
     }
 }
 
+/// The response for a failed change. After `Unknown` the change may or may not take effect; after `Unavailable` it was not carried out.
 fn change_error(error: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> PeerResponse {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {

@@ -89,6 +89,7 @@ impl RaftNode {
         machine: StateMachine,
         started: StartResultSender,
     ) {
+        // The guard delays elections while this machine is overloaded, so that a working leader is not replaced.
         let elections = Arc::new(ElectionGuard::default());
         let startup = tokio::select! {
             biased;
@@ -138,6 +139,7 @@ impl RaftNode {
         self.core.sole_voter.store(false, Ordering::Release);
         self.write_queue.close();
         self.leadership.send_replace(Leadership::default());
+        // Observers receive the applied changes; the watch cache is one.
         self.core.observers.close();
         if let Err(error) = raft.shutdown().await {
             tracing::error!(%error, "replication did not end cleanly");

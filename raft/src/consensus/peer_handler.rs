@@ -26,6 +26,7 @@ pub(crate) struct PeerHandler {
     pub(super) core: Arc<StoreCore>,
     pub(super) raft: Raft,
     pub(super) membership: Arc<MembershipController>,
+    /// Delays this member's elections while its machine is overloaded.
     pub(super) election_guard: Arc<ElectionGuard>,
 }
 
@@ -53,7 +54,7 @@ impl PeerHandler {
         Ok(())
     }
 
-    /// Answers a request that has been [checked](PeerHandler::check).
+    /// Answers a request that has been [checked](PeerHandler::check_recipient).
     pub(crate) async fn handle(&self, from: u64, request: PeerRequest) -> PeerResponse {
         if self.is_removed(from, &request).await {
             return PeerResponse::NotMember;
@@ -131,6 +132,7 @@ impl PeerHandler {
             PeerRequest::ReadIndex => self.read_index().await?,
             PeerRequest::Members => self.membership.report(&self.raft),
             PeerRequest::Admit(member) => self.membership.admit(&self.raft, from, member).await,
+            // The sender's name or address has changed.
             PeerRequest::Relocate(member) => {
                 self.membership
                     .update_member(&self.raft, from, member)
@@ -159,6 +161,7 @@ impl PeerHandler {
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
                 PeerResponse::NotLeader(forward.leader_id)
             }
+            // `Unknown`: the command may or may not be carried out.
             Err(RaftError::APIError(error)) => PeerResponse::Unknown(error.to_string()),
             // The command may be in this master's log, and in those of others that will commit it. If the sender
             // repeated it, its own first attempt could fail the preconditions.

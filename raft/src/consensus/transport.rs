@@ -3,7 +3,7 @@
 //!
 //! A [`PeerTransport`] carries the messages: [`grpc`](super::grpc) in a running cluster, a
 //! simulated network in the simulation. The receiver serves them with its
-//! [`PeerHandler`](super::peer_handler::PeerHandler).
+//! [`PeerHandler`](super::peer_handler::PeerHandler). [`StoreCore`] is the state that the threads of this member share.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -113,6 +113,7 @@ pub(crate) struct MemberReport {
     pub(crate) member: Member,
     pub(crate) voter: bool,
     pub(crate) leader: bool,
+    /// The number of log entries that the member has not confirmed; `None` if it has never responded to this leader.
     pub(crate) lag: Option<u64>,
     pub(crate) last_contact_ms: Option<u64>,
     pub(crate) healthy: bool,

@@ -4,6 +4,8 @@
 //! The state of a key at revision R is the record that the first change after R overwrote, or the
 //! current record if there was no such change. So history keeps only overwritten records (*undo*
 //! rows), under the revision that overwrote them.
+//!
+//! Each read first *pins* the database, which keeps it open even if it is replaced meanwhile.
 
 use std::sync::Arc;
 
@@ -321,6 +323,7 @@ impl History for StoredState {
             ColumnFamily::Changes,
             Some(keys::change(to.next(), 0).to_vec()),
         );
+        // The key of a change is its revision and its position in the transaction.
         rows.seek(keys::change(from, 0));
         let mut changes = Vec::new();
         let mut rows_read = 0;

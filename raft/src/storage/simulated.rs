@@ -12,7 +12,7 @@ use super::tables::{TableRows, TableWrite, Tables};
 
 /// A database on the disk of a simulated machine.
 pub(crate) trait SimulatedDatabase: Send + Sync + 'static {
-    /// The current rows. Later writes do not change them.
+    /// The current rows of all column families, in memory. Later writes do not change them.
     fn tables(&self) -> Tables;
 
     /// Makes writes readable, all together.
@@ -30,7 +30,7 @@ pub(crate) trait SimulatedDatabase: Send + Sync + 'static {
     /// Opens another database on the same disk.
     fn open_on_same_disk(&self, path: &Path) -> Result<Box<dyn SimulatedDatabase>, DbError>;
 
-    /// Called when the database becomes the store's.
+    /// Called when the store starts to use this database: at its start, or when a snapshot replaces the previous database.
     fn on_activated(&self);
 
     /// Sets whether the database's directory is removed when it is closed.

@@ -130,6 +130,7 @@ impl StoredState {
         now_ms: u64,
         keys_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, StoreError> {
+        // Pinning keeps this database open for the iterator, even if it is replaced meanwhile. The rows have no upper bound.
         let db = self.db.pin();
         let mut rows = db.rows(ColumnFamily::Ttl, None);
         rows.seek_to_first();
@@ -212,6 +213,7 @@ impl PendingWrites {
             let Effect { key, old, new } = effect;
             if let Some(old) = &old {
                 self.encode_to_scratch(old);
+                // `Undo` keeps the previous record of a key under the revision that overwrote it, for reads of the history.
                 let undo = keys::undo(&key, revision);
                 self.batch.put(ColumnFamily::Undo, undo, &self.scratch);
                 if old.expires_at_ms != 0 {

@@ -12,6 +12,7 @@ mod decode;
 pub mod definition;
 mod json_path;
 pub mod openapi;
+// The CEL validation rules of a schema (`x-kubernetes-validations`).
 mod rules;
 mod structural;
 

@@ -29,6 +29,7 @@ struct OneMember;
 #[async_trait]
 impl Members for OneMember {
     async fn last_contacts(&self) -> Option<BTreeMap<u64, Option<Duration>>> {
+        // The only master has the member ID 1, and no time since its last response.
         Some(BTreeMap::from([(1, None)]))
     }
 }
@@ -113,6 +114,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let value = Bytes::from(vec![1; bytes.unwrap_or(1024)]);
     let (dir, tasks) = (tempfile::tempdir()?, Tasks::default());
     let config = EncryptionConfig {
+        // The key that encrypts the cluster's keys is derived from this one.
         peer_ca_key_pem: kontiki_pki::Ca::create("peers")?.key_pem().to_owned(),
         key_file: dir.path().join("encryption.key"),
         member_id: 1,

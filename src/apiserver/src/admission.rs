@@ -1,7 +1,7 @@
 //! Admission: an ordered list of plugins that mutate, validate or reject each write, with upstream's names and order.
 //!
 //! Entry point: [`AdmissionChain`]. Its mutating phase runs on the decoded object before the kind's strategy, its validating phase on the
-//! object as it would be stored. A plugin is one file here and one line in [`AdmissionChain::default`].
+//! object as it would be stored. A plugin is one file here and one line in [`AdmissionChain::new`].
 //!
 //! Plugins never access the store. They read other objects through [`AdmissionContext`], and add preconditions and further writes to the
 //! transaction through [`AdmissionEffects`].
@@ -31,6 +31,7 @@ mod certificate_approval;
 mod certificate_signing;
 mod certificate_subject_restriction;
 mod configuration;
+// Finds the default StorageClass or IngressClass, for the next two plugins.
 mod default_class;
 mod default_ingress_class;
 mod default_storage_class;
@@ -45,7 +46,9 @@ mod persistent_volume_claim_resize;
 mod pod_resize_validator;
 mod pod_security;
 mod pod_topology_labels;
+// The code that the plugins of mutating and validating admission policies share.
 mod policy;
+// The plugin that requires the author of a policy or binding to have read access to its parameters.
 mod policy_params_access;
 mod priority;
 mod rbac_escalation;
@@ -54,6 +57,7 @@ mod resource_claim_status;
 mod resource_quota;
 mod runtime_class;
 mod service_account;
+// The authorization check on the resource `signers`, for the plugins that approve and sign certificates.
 mod signers;
 mod storage_object_in_use_protection;
 mod taint_nodes_by_condition;
@@ -228,7 +232,7 @@ pub(crate) struct AdmissionEffects {
     pub(crate) locks: Vec<OwnedMutexGuard<()>>,
     /// Whether a webhook or a policy has changed the object, which may now have other values in fields that clients cannot write.
     pub(crate) is_mutated_by_admission: bool,
-    /// Whether the rejection is returned at once. Other rejections may come from a stale cache, so admission is repeated after the cache
+    /// Whether a webhook has refused the write, which is final. Other rejections may come from a stale cache, so admission is repeated after the cache
     /// has caught up with the store.
     pub(crate) is_rejection_final: bool,
 }
@@ -487,6 +491,7 @@ mod tests {
 
     #[test]
     fn plugins_do_not_panic_on_incomplete_objects() {
+        // An object is given as group, plural, namespace and content.
         let objects = testing::fake_reader(vec![("", "serviceaccounts", "default", json!({}))]);
         let chain = testing::chain();
         for resource in catalogue::all() {

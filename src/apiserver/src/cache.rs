@@ -15,13 +15,17 @@ use parking_lot::RwLock;
 use tokio::sync::mpsc;
 
 mod by_node;
+// Limits the memory that custom resources gain when they are converted and defaulted.
 mod conversion_budget;
 mod entry;
 mod event;
 mod filter;
+// The callbacks for state that is derived from a cache, such as the RBAC index.
 mod follower;
 mod forms;
+// Measures the bytes of cached objects, from which flow control estimates the cost of a list.
 mod size;
+// Parses an object's JSON without `metadata.managedFields`, which no selector reads.
 mod skip_managed_fields;
 mod watchers;
 

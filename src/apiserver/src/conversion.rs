@@ -139,6 +139,7 @@ impl Converter {
                 let is_full = bytes > 0 && bytes + entries[*i].bytes().len() > BATCH_BYTES_MAX;
                 (!is_full).then(|| {
                     let mut object = entries[*i].decode();
+                    // Applies the defaults. Large ones may be returned as encoded JSON instead, which is inserted when the object is encoded.
                     let (added, defaults) = custom.default_for_encoding(&mut object);
                     bytes += entries[*i].bytes().len() + added;
                     (object, defaults)
@@ -284,6 +285,7 @@ fn memory_limit_error(kind: &Kind) -> ApiError {
         "the defaults of {}.{} make its objects too large to convert all of them: request them with a limit",
         resource.plural, resource.group
     );
+    // The client may retry after one second.
     ApiError::too_many_requests(message, 1)
 }
 

@@ -8,6 +8,7 @@ use kontiki_reconcile::Api;
 use crate::dispatch::Dispatcher;
 
 mod apiservices;
+// Deletes the custom resources of a CustomResourceDefinition that is being deleted.
 mod objects;
 mod status;
 

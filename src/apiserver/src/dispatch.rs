@@ -110,7 +110,7 @@ pub(crate) enum Reply {
 
 /// The error of a failed request.
 pub(crate) enum DispatchError {
-    /// The path names an API group that is not served.
+    /// The path names an API group that is not served, or is no valid path of a custom resource. HTTP clients get a plain 404 page.
     UnknownGroup,
     /// The user is not authorized.
     Forbidden(ApiError),

@@ -55,6 +55,7 @@ mod scale;
 mod update;
 mod versions;
 mod watch;
+// The fields of an object that a write to a subresource may change.
 mod writable_part;
 mod write;
 
@@ -247,6 +248,7 @@ pub(crate) struct Engine {
     /// Held while a Service is written, so that concurrent writes do not allocate the same addresses and ports.
     service_lock: tokio::sync::Mutex<()>,
     decoded_namespaces: namespaces::DecodedNamespaces,
+    /// Starts watches with events from the store's history, which reaches further back than the watch cache.
     watch_replayer: watch::WatchReplayer,
     /// Counts the requests for bookmarks of the watches of this process.
     progress_requests: tokio::sync::watch::Sender<u64>,
@@ -295,6 +297,7 @@ impl Engine {
     /// Serializes the writes of Services on this master, so that they rarely allocate the same address or port. The lock is not held while
     /// webhooks are called.
     async fn lock_services(&self, kind: &Kind) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        // Unique allocations are values that only one object may hold, such as a cluster IP or a node port.
         if kind.strategy.has_unique_allocations() && !self.webhooks.has_rule_for(kind.resource) {
             Some(self.service_lock.lock().await)
         } else {

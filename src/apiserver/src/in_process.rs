@@ -23,6 +23,7 @@ use crate::engine::WatchItem;
 use crate::kind::Kind;
 use crate::request::{Query, ResourcePath};
 
+// Sends requests for aggregated APIs to their extension API servers.
 mod extensions;
 
 /// The field manager of components that name none.
@@ -244,7 +245,7 @@ impl Api for InProcessApi {
             let mut is_bookmark_due = requests.has_changed().unwrap_or(false);
             let item = loop {
                 if is_bookmark_due {
-                    // A call of `progress` asks every watch for a bookmark. The request is marked as seen before the bookmark's revision is
+                    // `request_watch_progress` asks every watch for a bookmark. The request is marked as seen before the bookmark's revision is
                     // read, so that a later request gets another bookmark.
                     requests.mark_unchanged();
                     let item = watch.next_or_bookmark().await?;

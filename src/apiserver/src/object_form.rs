@@ -11,6 +11,7 @@ use kontiki_raft::{Precondition, Revision};
 use crate::cache::FormId;
 use crate::keys;
 
+// The `ConversionReview` that is exchanged with a conversion webhook.
 mod review;
 mod webhook;
 
@@ -33,6 +34,7 @@ impl ObjectForm {
             keys::resource_prefix("apiextensions.k8s.io", "customresourcedefinitions");
         ObjectForm {
             introduced_revision: revision,
+            // The storage key of the definition, which has no namespace.
             definition_key: keys::object(&definitions, "", definition),
             definition_revision: AtomicU64::new(revision),
             webhook: match conversion {
@@ -59,7 +61,7 @@ impl ObjectForm {
     /// definition are known to have the new form.
     ///
     /// # Errors
-    /// The definition has changed since the request began.
+    /// The definition has changed since the request began. The client is told to retry after one second.
     pub(crate) fn unchanged_precondition(&self) -> Result<Precondition, ApiError> {
         match self.definition_revision.load(Ordering::Acquire) {
             0 => Err(ApiError::too_many_requests(

@@ -41,7 +41,9 @@ use crate::watch_encoder::{WatchEncoder, error_event};
 use audit::{AUDIT_ID, Client};
 
 mod audit;
+// Kontiki's own endpoints under `/kontiki/v1/`, which the program implements through the trait `Endpoints`.
 mod custom_endpoints;
+// Forwards requests for the discovery and OpenAPI documents of aggregated APIs to their extension API servers.
 mod extensions;
 mod non_resource;
 mod statusz;
@@ -271,6 +273,7 @@ impl Router {
         };
         if !path.is_some_and(ResourcePath::is_stream) {
             let wait_time = flow_request.wait_time();
+            // Adds the flow control headers. A body that is slow to send keeps the request's seats.
             response = flow_request.finish_response(response);
             if !wait_time.is_zero() {
                 add_wait_time(&mut response, wait_time);

@@ -57,7 +57,7 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Closes unused connections until the tasks are stopped.
+    /// Closes idle or stalled connections until the tasks are stopped.
     pub(crate) async fn close_unused(connections: Arc<Connections>, token: CancellationToken) {
         loop {
             tokio::select! {

@@ -133,6 +133,7 @@ impl ServiceAccountKeys {
     /// Registers that this master reads the keys. Releases without key rotation never register.
     async fn register(&self) -> Result<(), StoreError> {
         let key = registration_storage_key(self.config.member_id);
+        // Without a revision, `get` reads the newest state that this master has applied.
         let registered = self.store.get(&key, None)?;
         if registered.is_some_and(|kv| kv.value == READS_RSA_KEYS) {
             return Ok(());

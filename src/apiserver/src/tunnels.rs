@@ -76,6 +76,7 @@ impl Tunnels {
         let node_tunnels = by_node.entry(node.to_owned()).or_default();
         node_tunnels.retain(|t| !t.dialer.is_closed());
         if node_tunnels.len() >= TUNNELS_PER_NODE_MAX {
+            // The number is `Retry-After` in seconds.
             return Err(ApiError::too_many_requests("too many tunnels", 1));
         }
         node_tunnels.push(tunnel);
@@ -250,6 +251,7 @@ mod tests {
             clock.advance(Duration::from_secs(1));
             stream
         };
+        // The node's end has a filter that allows connections to every address.
         let all = async {
             tokio::join!(
                 tunnels.run("n1", at_master, expired, &tasks),

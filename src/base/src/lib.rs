@@ -7,6 +7,7 @@
 
 pub mod backoff;
 pub mod clock;
+// Runs CPU-heavy work without stalling the other tasks of the async runtime.
 mod cpu_bound;
 pub mod error_chain;
 pub mod ip;

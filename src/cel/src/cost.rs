@@ -1,4 +1,7 @@
 //! The run-time cost of CEL function calls, following the cost tables of cel-go and Kubernetes.
+//!
+//! Computing a cost can traverse a value. The [`Budget`] limits the nesting depth of that, and is charged for it as *work*: the steps actually
+//! performed and the text read, which are counted apart from the cost.
 
 use crate::budget::Budget;
 use crate::error::EvaluationError;

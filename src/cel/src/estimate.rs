@@ -1,6 +1,7 @@
 //! Estimates the worst-case cost of a CEL expression. The API server refuses rules by this
 //! estimate, so it follows cel-go's step by step.
 
+// The cost and the result size of each CEL function.
 mod functions;
 
 use std::collections::HashMap;
@@ -13,7 +14,7 @@ use crate::cost;
 use crate::range::Range;
 use crate::types::{Declaration, Decoding, Type};
 
-/// The declaration of the keys of maps.
+/// The declaration of the keys of maps. The shortest key, `""`, has 2 bytes in JSON.
 static MAP_KEY_DECLARATION: Declaration = Declaration::with_min_size(Type::String, 2);
 
 /// The worst-case cost of an expression. `root` declares the size bounds of all its variables; with

@@ -20,6 +20,7 @@ mod cost;
 mod device;
 mod environment;
 mod error;
+// Escapes JSON field names that are not CEL identifiers.
 mod escape;
 mod estimate;
 mod evaluate;
@@ -27,11 +28,15 @@ mod json;
 mod lexer;
 mod library;
 mod macros;
+// The message types (`Object`, `JSONPatch`) with which mutating admission policies construct patches.
 mod messages;
+// The values of Kubernetes' libraries: URL, quantity, IP, CIDR, semver and format.
 mod opaque;
 mod parser;
+// Regular expressions in Go's syntax.
 mod pattern;
 mod program;
+// Ranges of sizes and costs, for the cost estimate.
 mod range;
 mod schema;
 mod signatures;

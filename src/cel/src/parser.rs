@@ -24,7 +24,7 @@ pub(crate) struct ParseAborted;
 
 pub(crate) type ParseResult<T> = Result<T, ParseAborted>;
 
-/// Parses an expression. Returns the tree and its number of nodes.
+/// Parses an expression. Returns the tree and its number of nodes. `allows_bind_macro` enables `cel.bind(name, value, expression)`.
 pub(crate) fn parse(source: &str, allows_bind_macro: bool) -> Result<(Expr, u32), CompileError> {
     let mut errors = Errors::default();
     let length = source.chars().count();

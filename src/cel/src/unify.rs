@@ -83,6 +83,7 @@ impl Unifier {
             (_, Type::Variable(v)) => self.unify_variable(a, *v),
             (Type::Variable(v), _) => self.unify_variable(b, *v),
             (Type::Dyn | Type::Error, _) | (_, Type::Dyn | Type::Error) => true,
+            // `Object` has declared fields, `Message` is a named type that expressions can construct, and `Opaque` is a library type.
             (Type::Null, other) | (other, Type::Null) => matches!(
                 other,
                 Type::Null

@@ -1,4 +1,6 @@
 //! The run-time values of CEL expressions. JSON objects and lists are borrowed, not copied.
+//!
+//! The *work* that is charged to a [`Budget`] counts the steps actually performed; it is finer than cel-go's cost, and limited as well.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -14,6 +14,7 @@ pub async fn run(client: &RestClient, path: &str, out: &mut dyn Write) -> Result
     if !path.starts_with('/') {
         bail!("{path:?} is not a path; write it as /api/v1/nodes");
     }
+    // The content type and the body are empty.
     let answer = client
         .request_raw(http::Method::GET, path, "", Bytes::new())
         .await?;

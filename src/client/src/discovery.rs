@@ -94,6 +94,7 @@ pub async fn cluster_ca(masters: &[String], trust: &Trust) -> Result<String, Dis
     loop {
         let path =
             format!("/api/v1/namespaces/{CLUSTER_INFO_NAMESPACE}/configmaps/{CLUSTER_INFO_NAME}");
+        // The request has no content type and no body.
         let response = client
             .request_raw(http::Method::GET, &path, "", Bytes::new())
             .await?;

@@ -160,6 +160,7 @@ impl RestClient {
     }
 
     fn tls(ca_pem: &str, identity: Option<&Identity>) -> Result<rustls::ClientConfig, SetupError> {
+        // The list of ALPN protocols is empty: `http_client` and `http1_tls` set their own.
         kontiki_pki::tls::client(ca_pem, identity, &[]).map_err(SetupError::Credentials)
     }
 

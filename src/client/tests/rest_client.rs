@@ -1,4 +1,6 @@
 //! Tests of `RestClient` against scripted TLS servers on localhost: failover, retries and certificate checks.
+//!
+//! `Client` is the typed wrapper around it; the string in `Client::new` is the field manager of its writes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

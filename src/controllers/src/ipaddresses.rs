@@ -149,6 +149,7 @@ impl Reconciler<String> for IpAddressController {
             None => {}
             Some(Command::Create(body)) => {
                 match self.client.create(self.resource, "", &body).await {
+                    // The informer's cache gets the new object now, before its watch event arrives.
                     Ok(created) => self.addresses.observe_write(&created),
                     // The informer will show the object soon.
                     Err(e) if e.is_already_exists() => {}

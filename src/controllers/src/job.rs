@@ -1,10 +1,13 @@
 //! The Job controller: runs the pods of each Job until the requested number has succeeded or the Job fails. Creates and deletes pods,
 //! removes their tracking finalizers, and writes the status of Jobs.
 
+// Sets of completion indexes of indexed Jobs.
 mod indexes;
+// Removes the tracking finalizer from pods whose Job was deleted or has finished.
 mod orphans;
 mod plan;
 mod pods;
+// Evaluates the pod failure policy and the success policy.
 mod policies;
 
 use std::sync::Arc;
@@ -46,6 +49,7 @@ struct JobController {
     recorder: EventRecorder,
     pod_control: PodControl,
     expectations: DeletionExpectations,
+    /// Keeps an interval between the reconciliations of a Job with many pods. The interval grows with the number of pods.
     throttle: ReconcileThrottle<Key>,
     context: ControllerContext,
 }

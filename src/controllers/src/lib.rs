@@ -17,12 +17,14 @@ pub mod cronjob;
 pub mod csrapproving;
 pub mod csrcleaner;
 pub mod csrsigning;
+// Derives resources from CustomResourceDefinitions, for controllers that handle every resource.
 mod custom_resources;
 pub mod daemonset;
 pub mod deployment;
 pub mod device_taint_eviction;
 pub mod disruption;
 #[cfg(test)]
+// Checks the table of watched and written resources in `docs/controllers.md`.
 mod documentation;
 mod endpoint_utils;
 pub mod endpoints;
@@ -35,9 +37,11 @@ pub mod ipaddresses;
 pub mod job;
 pub mod legacy_token_cleaner;
 pub mod local_volume;
+// Node annotations that ask a kubelet to copy or remove the directories of local volumes.
 mod local_volume_requests;
 pub mod local_volume_snapshot;
 mod managed_endpointslices;
+// The resources that the garbage collector and the quota controller watch.
 mod monitored_resources;
 pub mod namespace;
 pub mod node_ipam;
@@ -64,6 +68,7 @@ pub mod validatingadmissionpolicystatus;
 pub mod views;
 pub mod volume_protection;
 pub mod volumeattributesclass_protection;
+// Helpers for API writes with preconditions.
 mod writes;
 
 use std::sync::Arc;

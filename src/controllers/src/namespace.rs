@@ -41,6 +41,7 @@ struct NamespaceController {
     context: ControllerContext,
     /// The next delay for each namespace with remaining content.
     backoffs: Mutex<HashMap<String, Backoff>>,
+    /// Spaces the reconciliations of a namespace with many objects, by an interval that grows with their number.
     throttle: ReconcileThrottle<String>,
 }
 
@@ -290,6 +291,7 @@ impl NamespaceController {
         if remaining_content.failures.is_empty() && remaining_content.objects_by_resource.is_empty()
         {
             let definitions = self.definitions.list();
+            // A definition has a resource for each served version, and one of them reaches all objects.
             let custom = definitions
                 .iter()
                 .filter_map(|d| d.resources().first().copied());

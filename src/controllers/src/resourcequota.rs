@@ -86,6 +86,7 @@ pub fn start(context: &ControllerContext) {
             );
         }
     });
+    // The built-in resources whose objects can own or be owned, in one version each.
     let resources = monitored_resources();
     for r in
         resources.filter(|r| quota::is_supported_resource(r) && !std::ptr::eq(*r, known::pods()))
@@ -103,6 +104,7 @@ pub fn start(context: &ControllerContext) {
             return;
         };
         // The informer stays when the definition is deleted, and is empty then.
+        // A watch starts if the custom resource has none yet, or if its watched version is no longer served.
         if let Some(r) = watched.switch_if_not_served(&resources) {
             recount_on_changes(&cx, r, &q, &quota_cache);
         }
@@ -210,6 +212,7 @@ impl Reconciler<Key> for ResourceQuotaController {
         used.retain(|name, _| hard.contains_key(name));
         let (counted, objects) = self.calculate_usage(&quota, &hard).await?;
         used.extend(counted);
+        // After a count of many objects, the next count of this quota is delayed in proportion to their number.
         self.throttle.start_interval(key, objects);
         let status_hard = resource_list::from_json(get(&quota.status, &["hard"]));
         let is_new = status_hard != hard || quota.status.get("hard").is_none();

@@ -76,6 +76,7 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
         enqueue_all(&q, &s);
     });
     let (q, s) = (queue.clone(), services.clone());
+    // Called with the key of a Service whenever one of its EndpointSlices changes.
     slices.add_service_handler(move |key| {
         let service = s.get(&key.0, &key.1);
         if service.is_some_and(|s| plan::is_managed(&s)) {

@@ -91,6 +91,7 @@ fn check_node_subject(request: &Pkcs10Request) -> Result<(), String> {
 }
 
 fn check_usages(csr: &CertificateSigningRequest, required: [Usage; 2]) -> Result<(), String> {
+    // The request has exactly these usages, and optionally `key encipherment`.
     if csr.has_usages(required) {
         return Ok(());
     }

@@ -1,5 +1,6 @@
 //! Forwards DNS queries for names outside the cluster to upstream resolvers, and caches their answers.
 
+// Sends one question to the resolvers, with staggered attempts, until one answers.
 mod attempts;
 
 use std::collections::HashMap;
@@ -71,6 +72,7 @@ impl Forwarder {
         let previous = std::mem::replace(&mut *self.routes.write(), Arc::new(routes));
         self.in_flight.lock().clear();
         self.cache.clear();
+        // Cleared answers do not count as evictions.
         self.metrics.record_cache_size(self.cache.counts(), 0);
         let previous = previous.upstreams();
         for new in self.routes().upstreams() {

@@ -30,6 +30,7 @@ pub struct AdmittedRequest {
 }
 
 /// Assigns seats to requests. `R` is the caller's data for a request. Requests that start after waiting are passed to a callback.
+/// `now` is always the time since a fixed start that the caller chooses.
 #[derive(Debug)]
 pub struct Scheduler<R> {
     seats: u32,
@@ -151,6 +152,7 @@ impl<R> Scheduler<R> {
             CATCH_ALL
         };
         let level = self.levels.get_mut(name).expect("the level exists");
+        // One request gets at most a fraction of the level's nominal seats, and at least one seat.
         let seats = level.capped_seats(seats);
         let queue = level.choose_queue(flow_hash);
         let rejection_reason = match level.config.limit_response {

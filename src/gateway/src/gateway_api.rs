@@ -5,10 +5,12 @@
 
 pub mod backend_tls;
 pub mod condition;
+// The CustomResourceDefinitions of the Gateway API.
 pub mod definitions;
 pub mod listeners;
 pub mod routes;
 mod rules;
+// The translated listeners and routes, indexed by hostname.
 pub mod state;
 
 use kontiki_api::Resource;

@@ -5,14 +5,18 @@
 //! Invariants: every resource that a client, a backend or a configuration can grow has a limit in `limits`. An error in one part of the
 //! configuration affects only that part.
 
+// Detects idle HTTP/2 connections of clients.
 mod activity;
 mod backends;
 mod basic_auth;
 mod body;
 pub mod changes;
+// The state of one client connection.
 mod client;
+// TLS from the proxy to backends.
 mod client_tls;
 mod connections;
+// The connection over which the node agent configures the proxy process.
 pub(crate) mod control;
 mod datagrams;
 mod filters;
@@ -23,13 +27,16 @@ mod limits;
 mod listener;
 mod metrics_server;
 mod path;
+// The compiled match conditions of routes.
 mod pattern;
 pub mod process;
 mod proxy_protocol;
+// Sends a request to an endpoint of a backend, with retries.
 mod send;
 mod send_timeout;
 mod server_tls;
 mod stats;
+// The byte stream types of connections, with or without TLS.
 mod transport;
 mod trusted_proxies;
 mod uptime;

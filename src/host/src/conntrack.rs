@@ -66,6 +66,7 @@ impl Conntrack for ConntrackProgram {
         let mut attempts = 0;
         loop {
             attempts += 1;
+            // The second argument is the standard input.
             return match CONNTRACK.run(&args, b"").await {
                 // The program fails if no entry matches.
                 Err(CommandError::Failed { stderr, .. }) if stderr.contains("0 flow entries") => {

@@ -11,6 +11,7 @@ pub mod cgroups;
 pub mod command;
 pub mod conntrack;
 mod disk_usage;
+// Injects faults into a mounted file system, for cluster tests.
 pub mod filesystem;
 pub mod links;
 #[cfg(test)]
@@ -21,6 +22,7 @@ pub mod neighbours;
 pub mod nft;
 pub mod partitions;
 pub mod project_quotas;
+// The transport protocols of Service ports.
 mod protocol;
 pub mod reflink;
 mod remove_tree;

@@ -82,7 +82,7 @@ pub async fn dump(family: &str, command: u8, attributes: &[u8]) -> io::Result<Ve
     Ok(replies)
 }
 
-/// Opens a connection, and looks up the ID of the family.
+/// Opens a connection in the network namespace of the calling thread (`None`), and looks up the ID of the family.
 async fn connect(family: &str) -> io::Result<(Connection, u16)> {
     let mut connection = Connection::new(Socket::open(None)?);
     match connection.family_id(family).await {

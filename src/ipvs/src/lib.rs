@@ -40,6 +40,7 @@ mod destination;
 mod error;
 pub mod fake;
 pub mod generic;
+// The state that is read from the kernel: entries with their counters, timeouts, and the version and table size of IPVS (`Info`).
 mod observed;
 mod service;
 mod socket;

@@ -74,7 +74,8 @@ pub enum CertificateError {
     },
 }
 
-/// Generates a key, requests a certificate for it and waits until it is issued; without a `timeout`, forever.
+/// Generates a key, requests a certificate for it and waits until it is issued; without a `timeout`, forever. `profile` has the subject
+/// and the names to request.
 ///
 /// # Errors
 /// [`CertificateError`]; the key is discarded then.

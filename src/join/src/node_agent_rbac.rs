@@ -34,6 +34,8 @@ pub fn objects() -> Vec<BootstrapObject> {
     let mut dns = rule("", "configmaps", &read);
     dns["resourceNames"] = json!([dns_name]);
     let nodes = json!([subject("Group", "system:nodes")]);
+    // Such an object is created whenever it is missing, and its top-level `field` is reset to the value given here. The namespace `""` makes
+    // a ClusterRole or ClusterRoleBinding.
     let reconciled = |object: BootstrapObject, field| BootstrapObject {
         mode: ApplyMode::Reconcile(field),
         ..object

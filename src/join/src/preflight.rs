@@ -58,6 +58,7 @@ pub async fn run(
     struct Version {
         git_version: String,
     }
+    // The request has no body, so its content type is empty.
     let version = remote.request_raw(http::Method::GET, "/version", "", Bytes::new());
     let config_map = |name| client.get::<Value>(known::configmaps(), kubeadm::NAMESPACE, name);
     // Concurrent requests: the round trip to a remote cluster can be long.

@@ -150,8 +150,10 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     };
     let api: Arc<dyn Api> = Arc::new(remote.clone());
     let worker = worker::start(config, &api, tls, metrics, tasks).await?;
+    // Opens the reverse tunnels through which the masters reach the addresses of this node and its pods.
     remote.maintain_tunnels(&api, worker.tunnel_destinations, tasks);
     if let Some(network) = config.pod_network {
+        // Warns while this worker and the masters disagree about whether the pod network uses WireGuard.
         wireguard_check::start(&config.node_name, network.mode, &api, tasks);
     }
     Ok(worker.kubelet)
@@ -202,6 +204,7 @@ fn start_rotation(
             path,
             install,
         };
+        // `kubelet` is the field manager of the writes.
         let client = Client::new(Arc::new(remote.clone()), "kubelet");
         rotation::start(certificate, client, Arc::new(SystemClock), tasks)
             .context("the certificates of this worker cannot be used")?;

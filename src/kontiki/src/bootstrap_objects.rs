@@ -141,6 +141,7 @@ mod tests {
             ))
         };
         assert_eq!(server(Some("192.0.2.100")), Some((true, false)));
+        // The unspecified address in the options removes the virtual IP.
         assert_eq!(server(Some("0.0.0.0")), Some((false, true)));
         // The API server has created the ConfigMap, and an administrator may have changed it.
         assert_eq!(server(None), None);

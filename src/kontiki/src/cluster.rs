@@ -113,6 +113,7 @@ fn open_mode(
         Some(MembershipStage::Worker { node, .. }) => bail!(
             "{data} belongs to worker {node} of a cluster: start it with `kontiki agent`, or remove it from the cluster with `kontiki leave` first"
         ),
+        // An earlier start was interrupted while it created a new cluster.
         Some(MembershipStage::New) => Ok(OpenMode::NewCluster),
         None if has_keys && store.is_none() => bail!(
             "{pki} holds the keys of a cluster, but there is nothing in {data}. If this was its only master, restore a snapshot with \
@@ -174,6 +175,7 @@ pub(crate) async fn open(config: &Config, stop: &CancellationToken) -> Result<Op
             cert_pem: certificates.peer.cert_pem.clone(),
             key_pem: certificates.peer.key_pem.clone(),
         }),
+        // The empty cluster id is a placeholder, which the field `cluster` above replaces.
         ..StoreConfig::new(store_path(config), "")
     });
     let store = tokio::select! {
@@ -248,6 +250,7 @@ mod tests {
     fn incomplete_members_are_refused_with_the_remedy() {
         let worker = MembershipStage::Worker {
             node: "w1".into(),
+            // The masters that the worker joined through, and the most recent list that the cluster published (`known`).
             masters: vec![],
             known: vec![],
             cluster: None,

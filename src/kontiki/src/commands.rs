@@ -147,7 +147,7 @@ async fn dispatch(command: Command) -> Result<()> {
     }
 }
 
-/// Starts logging, and resolves the configuration.
+/// Starts logging, and resolves the configuration. `HostFacts` takes the name of the pod bridge to ignore the addresses on it.
 async fn node_config(node: args::NodeArgs) -> Result<Config> {
     let options = read_options(node)?;
     let host = HostFacts::read(options.pod_bridge.as_deref()).await;

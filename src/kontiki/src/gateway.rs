@@ -18,6 +18,7 @@ const METRICS_ADDRESS: SocketAddr =
 pub(crate) fn start(config: &Config, api: &Arc<dyn Api>, tasks: &Tasks) -> Result<()> {
     let Some(gateway) = config.gateway else {
         GatewayProxy::kill_process(&config.run_dir);
+        // This annotation of the Node lists the ports that its gateway serves. The addresses of Ingresses are derived from it.
         Gateway::remove_ports_annotation(&config.node_name, api, tasks);
         return Ok(());
     };

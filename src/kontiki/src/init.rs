@@ -3,6 +3,7 @@
 
 mod health;
 mod machine_api;
+// Selects the serving certificate of the machine API.
 mod serving_identity;
 
 use std::convert::Infallible;
@@ -148,11 +149,13 @@ async fn start(
     let disk = config.disks.state.as_ref().map(|p| p.to_string_lossy());
     state_disk::prepare(disk.as_deref()).await?;
     identity::set_machine_id().context("cannot set the machine ID")?;
+    // A config that an administrator has applied stays in use until the config from the source changes.
     let config = config_store::ConfigStore::default().resolve(config)?;
     api.set_config(&config, machine_tasks).await;
     for (name, value) in &config.kernel.sysctls {
         ProcSys::default().set(&name.replace('.', "/"), value)?;
     }
+    // The result is true if the arguments take effect only after a reboot.
     if bootloader::set_kernel_arguments(&config.kernel.arguments)
         .context("the kernel's arguments cannot be set")?
     {

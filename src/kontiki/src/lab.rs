@@ -314,6 +314,7 @@ fn row(node: &LabNodeStatus) -> String {
 
 /// The Raft role of a master if it is known, else the role of the node.
 fn role(node: &LabNodeStatus) -> String {
+    // `vote` is the Raft role, such as `voter`; it is empty if the role is not known.
     match (node.leader, node.vote.as_str()) {
         (true, _) => "leader".to_owned(),
         (false, "") => node.role.to_string(),

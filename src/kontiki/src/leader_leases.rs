@@ -48,6 +48,7 @@ pub(crate) fn start_renewal(
     for name in NAMES {
         let is_held = status.get_or_create_owned(&[("name", name)]);
         is_held.set(1);
+        // The name of the Lease is also the field manager of its writes.
         let client = Client::new(api.clone(), name);
         let (holder, clock, token) = (holder.to_owned(), clock.clone(), tasks.token().clone());
         tasks.spawn(format!("lease-{name}"), async move {

@@ -34,6 +34,7 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &Config) -> Result
     let recovery = tokio::task::spawn_blocking(move || Recovery::open(&path))
         .await?
         .context("cannot open the store")?;
+    // The certificate for connections to other masters, in the files `peer.crt` and `peer.key`.
     let peer = pki.load_or_issue_peer_identity(
         "peer",
         &Profile::peer(&config.node_name, &[config.peer_address]),

@@ -221,6 +221,7 @@ pub(crate) async fn start(
         cgroup_root: config.cgroup_root.trim_end_matches('/').to_owned(),
         pods_max: config.max_pods,
         pod_pids_max: config.resources.pod_pids_max,
+        // The settings for swap space and the OOM killer.
         memory: config.resources.memory,
         sysctls: config.resources.sysctls.clone(),
         id_pool: IdPool::detect("/etc".as_ref(), ids_per_pod, config.max_pods)
@@ -228,6 +229,7 @@ pub(crate) async fn start(
         reserved: config.resources.reserved,
         eviction: config.resources.eviction.clone(),
         image_gc: config.resources.image_gc,
+        // The order and the grace periods in which pods are stopped at a graceful node shutdown.
         shutdown_groups: config.resources.shutdown_groups.clone(),
         pinned_images: vec![runtime.sandbox_image],
         node_labels: config.node_labels.clone(),
@@ -239,6 +241,7 @@ pub(crate) async fn start(
         ),
         listen: SocketAddr::new(config.bind_address, config.kubelet_port),
         version: VERSION.to_owned(),
+        // Delays the start of a pod's containers until its NetworkPolicies are enforced.
         network_admission: network_policies,
         ..kontiki_kubelet::Config::new(&config.node_name, config.node_ip, Arc::new(server))
     };

@@ -23,6 +23,7 @@ crate::generated::generated_module! {
 }
 
 pub mod events;
+// Exposes the layers of an image as host directories, through read-only containerd snapshots.
 mod image_view;
 
 use v1::image_service_client::ImageServiceClient;

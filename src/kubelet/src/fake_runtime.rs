@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status};
 
 use crate::cri::{containerd, snapshots, v1};
 
+// Test helpers that crash containers and sandboxes, and list the runtime's contents.
 #[cfg(test)]
 pub(crate) mod crashes;
 

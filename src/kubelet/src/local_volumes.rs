@@ -81,6 +81,7 @@ pub(crate) fn start(
 }
 
 fn watch_requests(config: &Config, directories: Directories, client: Client, tasks: &Tasks) {
+    // Pods are still frozen if the kubelet was killed during a copy.
     directories.thaw();
     let node: Informer<NodeAnnotations> = Informer::default();
     let queue: WorkQueue<String> = WorkQueue::default();
@@ -98,6 +99,7 @@ fn watch_requests(config: &Config, directories: Directories, client: Client, tas
         client,
         failures: Mutex::default(),
     };
+    // One worker is enough: the only key is the name of this node.
     run(tasks, &queue, 1, Arc::new(requests));
 }
 

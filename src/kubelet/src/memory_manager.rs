@@ -112,6 +112,7 @@ impl MemoryPool<'_> {
                     >= bytes
         };
         let nodes = NumaMask::of(self.allocatable.keys().copied());
+        // The first check is for an empty machine: hints with the fewest nodes that pass it are preferred.
         hints(nodes, |mask| total(mask) >= bytes, satisfies)
     }
 

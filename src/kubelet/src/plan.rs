@@ -250,6 +250,7 @@ fn next_worker_state(input: &PlanInput<'_>) -> PodWorkerState {
     }
 }
 
+/// Whether the pod's containers have to stop. `state.failure` is set if the kubelet itself fails the pod, for example at its deadline.
 fn must_terminate(input: &PlanInput<'_>) -> bool {
     input.pod.metadata.is_deleting()
         || input.state.is_deleted

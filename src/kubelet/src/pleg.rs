@@ -251,6 +251,7 @@ mod tests {
     async fn no_change_is_reported_before_the_receiver_is_ready() {
         let dir = tempfile::tempdir().expect("a directory");
         let socket = dir.path().join("cri.sock");
+        // The address is the /24 network of the fake's pods.
         let _served = FakeRuntime::serve(&socket, [10, 244, 0, 0].into()).expect("a free socket");
         let runtime = Runtime::new(&socket);
         let sandbox = cri::PodSandboxConfig {

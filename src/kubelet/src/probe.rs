@@ -259,6 +259,7 @@ mod tests {
             host: None,
         };
         probe(ProbeAction::TcpSocket(&s)).await.expect("connects");
+        // A reserved port is bound, but refuses connections.
         let closed = kontiki_base::testing::reserve_tcp_port()
             .expect("a port")
             .port();

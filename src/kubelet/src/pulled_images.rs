@@ -47,7 +47,7 @@ struct Records {
 pub(crate) struct NamedImage<'a> {
     /// The reference in the spec.
     pub(crate) reference: &'a str,
-    /// Registry and repository.
+    /// `REGISTRY/REPOSITORY`, without tag and digest.
     pub(crate) name: &'a str,
 }
 

@@ -45,6 +45,7 @@ mod configz;
 mod container_logs;
 mod containers;
 mod node_logs;
+// The client of a TLS connection, as its certificate identifies it.
 mod peer;
 mod port_forward;
 mod query;
@@ -54,8 +55,11 @@ mod response;
 mod router;
 mod spdy;
 mod stats;
+// The client of the runtime's streaming server.
 mod streaming_client;
+// The handlers of `/exec`, `/attach` and `/portForward`.
 mod streams;
+// The parts of `/stats/summary` that the runtime does not report: swap, networks, processes and disk usage.
 mod summary_details;
 
 use access::AccessControl;

@@ -18,6 +18,7 @@ use crate::runtime_features::PodRuntimeFeatures;
 use crate::runtime_status::{ContainerState, ContainerStatus, PodRuntimeStatus};
 
 mod conditions;
+// The statuses of vanished containers.
 mod lost;
 
 use conditions::conditions;
@@ -58,6 +59,7 @@ impl StatusInput<'_> {
         &self.state.runtime.observed
     }
 
+    /// The exit code of a vanished container that will not run again.
     fn vanished_exit_code(&self, container: &Container) -> Option<i32> {
         crate::lost_containers::final_exit_code(self.pod, self.observed(), container)
     }
@@ -396,6 +398,7 @@ fn container_status(
             last_state = state;
             state = waiting_state(input, container);
         } else if s.is_from_earlier_restart_round && !input.pod.metadata.is_deleting() {
+            // The restart rule `RestartAllContainers` has been triggered since this container was created.
             last_state = state;
             state = json!({"waiting": {"reason": "RestartingAllContainers"}});
         } else if is_restarted_despite_policy(input, container, s) {

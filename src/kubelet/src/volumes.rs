@@ -26,15 +26,20 @@ use crate::pod::{Container, Pod};
 use crate::root_dir::RootDir;
 
 pub mod atomic_writer;
+// Sets up and expands the volumes behind PersistentVolumeClaims.
 mod claim_volumes;
+// Reads claims and their bound PersistentVolumes from the API server.
 mod claims;
 mod container_mounts;
 pub(crate) mod csi;
 mod disk_mount;
 pub mod empty_dir;
+// Records that the directory of a provisioned local volume has existed, so that a lost one is not replaced by an empty one.
 pub(crate) mod existence_marker;
+// The size of each mounted PersistentVolume on this node.
 mod expanded_sizes;
 pub mod host_path;
+// Runs the host's programs that attach and mount volumes.
 mod host_tools;
 pub mod image;
 mod iscsi;
@@ -164,7 +169,7 @@ impl<'a> VolumeInputs<'a> {
 pub struct VolumeContext<'a> {
     /// The pod.
     pub pod: &'a Pod,
-    /// The volume's own directory. The plugin creates it if it needs one.
+    /// The volume's own directory. The plugin creates it if it needs one. Empty for CSI, iSCSI and claims, which choose their paths.
     pub dir: PathBuf,
     /// The ConfigMaps and Secrets that the pod refers to.
     pub objects: &'a ConfigObjects,
@@ -392,6 +397,7 @@ impl Volumes {
             }
             VolumeSource::Nfs(s) => {
                 let dir = self.volumes_dir(uid).join(NfsPlugin::DIR_NAME);
+                // An inline volume has no mount options.
                 return self.nfs.set_up(dir.join(&pod_volume.name), s, &[]).await;
             }
             VolumeSource::Iscsi(s) => {

@@ -1,5 +1,6 @@
 //! Sets up the network of a lab (a local test cluster): a bridge in the supervisor's network namespace, a veth pair to each node, and
-//! nftables rules for partitions. The supervisor is the process that runs the nodes.
+//! nftables rules for partitions. The supervisor is the process that runs the nodes. A *host number* is the host part of an IP address
+//! in the lab's networks.
 
 use std::collections::BTreeSet;
 
@@ -106,6 +107,7 @@ mod tests {
     use crate::topology::node_configs;
 
     fn pairs(direction: Direction) -> Vec<(String, String)> {
+        // Three masters, with the host numbers 11 to 13, and no workers.
         let all = node_configs(3, 0, DualStack::default()).expect("valid");
         let others: Vec<&NodeConfig> = all.iter().collect();
         dropped_frames(&all[0], &others, direction)

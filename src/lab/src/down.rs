@@ -86,9 +86,11 @@ fn remove_files(dir: &LabDir, config: &LabConfig) -> Result<(), Error> {
     for node in &config.nodes {
         remove_file(&dir.node_log(&node.name))?;
         remove_file(&dir.node_disk(&node.name))?;
+        // The temporary name of a disk image whose creation was interrupted.
         remove_file(&dir.node_disk(&node.name).with_extension("new"))?;
         remove_dir(&dir.node_dir(&node.name))?;
     }
+    // All fake nodes (kubelets with an in-memory container runtime) share one directory.
     let fake_nodes = dir.node_dir(fake_nodes::NAME);
     match std::fs::remove_dir_all(&fake_nodes) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => {

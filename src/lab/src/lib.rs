@@ -14,11 +14,14 @@
 
 mod bridge;
 mod client;
+// Read-only API queries to the lab's cluster.
 mod cluster;
+// Executes the requests to the supervisor: starts and kills nodes, and injects faults.
 mod controller;
 mod disk;
 mod down;
 mod error;
+// Real kubelets with an in-memory container runtime, which test a control plane at scale.
 mod fake_nodes;
 mod forward;
 mod kubeconfig;
@@ -27,8 +30,10 @@ mod network_faults;
 mod node;
 mod node_args;
 mod node_init;
+// Checks through the API whether a node is ready or was removed.
 mod probe;
 mod process;
+// The external programs that a lab runs.
 mod programs;
 mod protocol;
 mod readiness;

@@ -52,6 +52,7 @@ mod tests {
 
     #[test]
     fn both_nodes_of_a_cut_connection_report_it() {
+        // Three masters and no workers.
         let all = node_configs(3, 0, kontiki_base::DualStack::default()).expect("valid");
         let all: Vec<&NodeConfig> = all.iter().collect();
         let cut_from_one = dropped_frames(all[0], &[all[1]], Direction::In);

@@ -67,6 +67,7 @@ pub(crate) fn common_args(node: &NodeConfig, lab: &LabConfig) -> Vec<String> {
     if let (NodeRole::Master, Some(ip)) = (node.role, lab.api_virtual_ip) {
         args.extend(["--api-virtual-ip".to_owned(), ip.to_string()]);
     }
+    // Fake nodes run only a kubelet over an in-memory runtime, but each needs a pod range.
     if lab.fake_nodes as usize + lab.nodes.len() > DEFAULT_CIDR_NODES_MAX {
         args.extend(["--cluster-cidr", LARGE_CLUSTER_CIDR].map(str::to_owned));
     }
@@ -84,7 +85,7 @@ pub(crate) async fn create_token(master_pid: u32, role: NodeRole) -> Result<Stri
         NodeRole::Worker => "worker",
     };
     let namespaces = ["-t", &target, "-m", "-u", "-i", "-n", "-p", "--"];
-    // KUBECONFIG of the caller is not valid in the node.
+    // KUBECONFIG of the caller is not valid in the node. The node's process 1 is the `kontiki` binary.
     let create = [
         "env",
         "-u",

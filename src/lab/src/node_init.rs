@@ -35,6 +35,7 @@ pub(crate) const CONNECTED_MESSAGE: &str = "connected";
 pub(crate) struct NodeSpec {
     pub(crate) name: String,
     pub(crate) addresses: DualStack<IpNet>,
+    /// The file with the node's disk, which is mounted through a loop device.
     pub(crate) image: PathBuf,
     /// The content of `/etc/hosts`.
     pub(crate) hosts: String,

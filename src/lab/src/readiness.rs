@@ -21,6 +21,7 @@ pub(crate) async fn wait_for_master(
 ) -> Result<(), Error> {
     let deadline = Instant::now() + Duration::from_secs(timeout_seconds);
     loop {
+        // `None` selects the readiness probes of all nodes.
         let probes = controller.lock().await.probes(None)?;
         for p in probes {
             if p.is_ready().await {

@@ -1,5 +1,6 @@
 //! The supervisor of a lab (a local test cluster): PID 1 of the lab's PID namespace and parent of all nodes. It serves requests on a Unix
-//! socket.
+//! socket, and forwards TCP connections from the machine's 127.0.0.1 to the masters (`forward`, in which a `Backend` is one master). *Fake
+//! nodes* are real kubelets with an in-memory container runtime, for tests at scale.
 
 use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
@@ -167,6 +168,7 @@ async fn execute(
 }
 
 async fn status(controller: &Mutex<LabController>) -> Result<LabStatus, Error> {
+    // `None` selects all nodes.
     let probes = controller.lock().await.probes(None)?;
     let is_ready = join_all(probes.iter().map(async |p| p.is_ready().await)).await;
     let masters = probe::masters(&probes).await;

@@ -139,7 +139,7 @@ fn start_supervisor(dir: &LabDir) -> Result<Child, Error> {
         .arg0("kontiki")
         .args(["lab", "supervise", "--dir"])
         .arg(dir.path())
-        // The supervisor listens in the network namespace of the machine.
+        // The supervisor gets its own network namespace. Its stdin is a handle of the machine's, in which it listens for API clients.
         .stdin(namespace)
         .stdout(log)
         .stderr(errors);

@@ -6,6 +6,7 @@
 //! Invariants: this crate does not access the machine; files are read through [`sources::VolumeFiles`]. A document is accepted as a whole
 //! or refused with all of its errors at once. Messages and logs never contain secrets.
 
+// The boot loader's entries on a machine's disk.
 pub mod boot_entry;
 pub mod config;
 mod decode;
@@ -13,6 +14,7 @@ pub mod diff;
 pub mod field_error;
 mod file_mode;
 pub mod launch;
+// Fetches the user data and the host name from a cloud's metadata service.
 pub mod metadata;
 pub mod options;
 #[cfg(test)]

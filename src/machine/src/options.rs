@@ -13,6 +13,7 @@ use crate::decode::{self, Decoded};
 use crate::field_error::FieldErrors;
 use crate::secret::Secret;
 
+// Deserializes a list option from a YAML sequence, or from one string with delimiters.
 mod list;
 
 /// The default ranges of Services in IPv4 and IPv6.

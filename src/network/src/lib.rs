@@ -13,14 +13,17 @@
 pub mod cni;
 mod config;
 mod error;
+// Creates the pod bridge and the tunnel link.
 mod links;
 mod masquerade;
 mod mode;
 pub mod node_view;
 mod plan;
 pub mod pod_network;
+// Checks that the configuration fits the machine.
 mod preflight;
 mod routing_state;
+// Finds the link that carries traffic between nodes, and the MTU that it allows for pods.
 mod underlay;
 mod wireguard_key;
 

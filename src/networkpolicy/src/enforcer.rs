@@ -249,7 +249,8 @@ impl Enforcement<'_> {
         }
     }
 
-    /// The addresses of a new pod that the kubelet has passed to `admit_pod`, as long as they are not in the pod's status.
+    /// The addresses of a new pod that the kubelet has passed to `NetworkPolicies::admit_pod` before it starts the containers,
+    /// as long as they are not in the pod's status.
     fn assigned_addresses(&self, name: &ObjectName, pod: Option<&PodView>) -> Option<Vec<IpAddr>> {
         let mut by_pod = self.enforcer.progress.assigned_addresses.lock();
         let set = |ips: &[IpAddr]| ips.iter().copied().collect::<BTreeSet<_>>();
@@ -307,6 +308,7 @@ impl Enforcement<'_> {
         if self.table_state != TableState::Current {
             return;
         }
+        // The base chain (`HOOK_CHAIN`) stands for the table: if it exists, so does the table.
         for family in self.enforcer.config.families {
             let family = nft::family_name(family);
             match self

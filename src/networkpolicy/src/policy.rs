@@ -28,7 +28,7 @@ pub(crate) enum Direction {
 impl Direction {
     pub(crate) const BOTH: [Direction; 2] = [Direction::Egress, Direction::Ingress];
 
-    /// The name in the table.
+    /// The name in the nftables table.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Direction::Egress => "egress",
@@ -226,7 +226,7 @@ impl PodPeer {
     }
 }
 
-/// The selectors, as a comment in the table.
+/// The selectors, as a comment in the nftables table.
 impl fmt::Display for PodPeer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.namespaces {

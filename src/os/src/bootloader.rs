@@ -1,7 +1,7 @@
 //! Manages the boot loader entries on the machine's EFI system partition (ESP): which version boots next, and with which kernel arguments.
 //!
 //! An upgrade is written to the inactive A/B slot ([`Upgrade`]) and boots on trial. It is committed once the machine's node is ready; a
-//! reboot before that returns to the previous version.
+//! reboot before that returns to the previous version. The node's health is read from [`Console`], which holds the status that the machine displays.
 
 use std::fs;
 use std::io;

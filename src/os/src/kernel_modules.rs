@@ -23,6 +23,7 @@ pub async fn load() -> Result<(), CommandError> {
     let mut arguments = vec!["--all", "--quiet"];
     arguments.extend(aliases.iter().map(String::as_str));
     arguments.extend(MODULES);
+    // The standard input is empty.
     match MODPROBE.run(&arguments, b"").await {
         // modprobe fails if one alias has no module, which is common.
         Ok(_) | Err(CommandError::Failed { .. }) => Ok(()),

@@ -93,6 +93,7 @@ impl Pki {
             self.dir.join(format!("{name}.key")),
             self.dir.join(format!("{name}.profile")),
         );
+        // `<name>.profile` records the certificate's subject, names and usages, and the SHA-256 hash of its CA's public key.
         let expected = format!("{profile:?} by {}\n", ca.public_key_pin()?);
         if let (Some(cert_pem), Some(key_pem), Some(stored)) = (
             files::read(&cert_path)?,

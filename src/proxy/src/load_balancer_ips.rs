@@ -3,6 +3,8 @@
 //! The announcing node assigns such an address to its Service interface, so that the kernel answers ARP requests for it on every link, even
 //! while no proxy is running. Gratuitous ARP updates the neighbours when the address moves to this node. IPv6 answers only for the
 //! addresses of the link that receives the solicitation, so an IPv6 address is also assigned to the node's own link.
+//!
+//! The Service interface is a bridge without ports that holds the Service addresses.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;

@@ -38,6 +38,7 @@ pub(crate) fn start(
             };
             if nodes.get("", &name).is_some_and(|n| !is_current(&n)) {
                 let patch = json!({"metadata": {"annotations": {PROXY_MODE_ANNOTATION: mode}}});
+                // The empty strings are the namespace and the subresource.
                 let key = ("", &*name);
                 let result = client
                     .patch(known::nodes(), key, "", PatchKind::Merge, &patch)

@@ -1,6 +1,7 @@
 //! [`DefinitionBundle`]: CustomResourceDefinitions that are built into Kontiki and installed through the API. Definitions of the same names
 //! that a user installs take precedence.
 
+// Generates the definitions from their description, a compact text format.
 mod description;
 
 use std::sync::Arc;
@@ -34,7 +35,7 @@ pub struct DefinitionBundle {
     pub version_annotation: &'static str,
     /// The value of the version annotation, as in `v1.6.0+kontiki.1`. Definitions with another value of this form are replaced.
     pub version: &'static str,
-    /// The resources, in the format that `definitions/description.rs` explains.
+    /// The resources, in the format that `builtin_crds/description.rs` explains.
     pub definition_source: &'static str,
 }
 

@@ -182,7 +182,7 @@ pub(crate) fn validate_selector_unchanged(errors: &mut Errors, new: &Value, old:
     validate_immutable(errors, &at, selector_of(new), selector_of(old));
 }
 
-/// The error for an unknown type of an update strategy; upstream shows the whole strategy as the value.
+/// The error for an unknown type of an update strategy; upstream shows the whole strategy as the value, with the field names of its Go struct.
 pub(crate) fn unsupported_update_strategy_error(at: &Path, kind: &str, supported: &str) -> Error {
     let go_json = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(kind));
     let mut e = invalid_with_go_value(at, go_json, supported);

@@ -3,6 +3,7 @@
 //! Invariant: a device counts as in use from the moment that it is selected for a claim until the claim is known not to have it.
 
 pub mod allocator;
+// Extended resources that are backed by a DeviceClass.
 pub mod extended;
 mod pool;
 mod usage;
@@ -110,6 +111,7 @@ impl DeviceObjects {
         let name = &slice.metadata.name;
         if let Some(old) = self.slices.remove(name) {
             let (node, id) = node_and_pool(&old);
+            // A pool is dropped with its last slice.
             if self.pools.get_mut(&id).is_some_and(|p| p.remove(name) == 0) {
                 self.pools.remove(&id);
             }

@@ -136,7 +136,8 @@ impl Candidate {
     }
 }
 
-/// Finds the best candidate for a pod that fits on no node. The search starts at a node that depends on `cycle`.
+/// Finds the best candidate for a pod that fits on no node. `cycle` counts the scheduling cycles, and rotates the node at which the
+/// search starts.
 ///
 /// # Errors
 /// Why preemption is not possible.
@@ -231,6 +232,7 @@ fn select_victims(
     let lower = lower.filter(|p| p.spec.priority < pod.spec.priority);
     let mut lower: Vec<Arc<Pod>> = lower.cloned().collect();
     lower.sort_by_cached_key(importance);
+    // The deletions are simulated on copies: `adjust_for_pod` takes a pod out of the plugins' counts with -1, and puts it back with 1.
     let (mut state, mut info) = (state.clone(), info.clone());
     for p in &lower {
         info.remove(&p.metadata.uid);
@@ -318,6 +320,7 @@ mod tests {
         })
     }
 
+    /// Nodes with 4 CPUs each, without labels or taints.
     fn nodes(names: &[&str]) -> Vec<crate::node::SchedulerNode> {
         names
             .iter()

@@ -4,6 +4,7 @@
 mod bind_devices;
 mod bind_volumes;
 mod event_handlers;
+// The ResourceClaim that the scheduler creates for a pod's extended resources.
 mod extended_claim;
 mod status;
 mod victims;
@@ -320,6 +321,7 @@ impl SchedulingLoop {
                 .storage
                 .cancel_reservation(namespace, &claim.name);
         }
+        // The set of rejecting plugins is empty, because the attempt failed with an error.
         state.queue.requeue(uid, BTreeSet::new(), now);
         drop(state);
         self.queue_changed.notify_one();

@@ -34,7 +34,7 @@ struct Row {
     ty: String,
 }
 
-/// Generates the table for all messages that the definitions refer to.
+/// Generates the table for all messages that the OpenAPI definitions (the schemas of types, by name) refer to.
 pub(crate) fn table(definitions: &BTreeMap<String, Value>) -> String {
     let messages = messages();
     let mut pending: Vec<String> = definitions.keys().map(|d| message_of(d)).collect();

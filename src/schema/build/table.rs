@@ -57,6 +57,7 @@ pub(crate) fn write(all: &BTreeMap<String, Value>, facts: &Facts) -> Table {
 
 impl Writer<'_> {
     fn definition(&mut self, name: &str, definition: &Value, out: &mut String) {
+        // The empty property name selects the row of the definition itself.
         let list = self.facts.list_fact(name, "");
         let map_type = map_type(&list);
         let union = self.facts.unions.get(name).cloned().unwrap_or_default();
@@ -218,6 +219,7 @@ fn reference(schema: &Value) -> Option<&str> {
         .map(|r| r.rsplit('/').next().unwrap_or(r))
 }
 
+/// The `x-kubernetes-map-type`, which `list-facts.tsv` has in the column of the list type, as in `map=atomic`.
 fn map_type(list: &ListFact) -> &str {
     list.list_type.strip_prefix("map=").unwrap_or("")
 }

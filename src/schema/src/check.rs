@@ -324,6 +324,7 @@ impl Checker {
                 scalar::normalize_micro_time(s).map_err(DecodeError::Malformed)
             }
             (Type::Quantity, _) => scalar::normalize_quantity(json).map_err(DecodeError::Malformed),
+            // Upstream's `JSONSchemaPropsOr…` types: a JSON schema, a list of schemas or strings, or a boolean. Only schemas are checked.
             (Type::JsonSchemaUnion, inner) => {
                 match (schema.additional_properties.as_deref(), inner) {
                     (Some(props), Value::Object(map)) => self.object(props, map, frame),
@@ -405,6 +406,7 @@ impl Checker {
                 Type::Bytes => Value::String(String::new()),
                 _ => zero_value(schema),
             };
+            // The zero value is charged like a copy, under a field name of length 0.
             return Ok(self.budget.charge_copy(0, value)?);
         }
         self.value(schema, value, Some(frame))

@@ -141,6 +141,7 @@ impl Parser<'_> {
         f: impl FnOnce(&mut Self) -> Result<Value, SyntaxError>,
     ) -> Result<Value, SyntaxError> {
         let name_bytes = path.and_then(|p| p.name.ok()).map_or(0, str::len);
+        // The budget limits the depth, and charges each nested value for the length of its path.
         self.budget.enter(name_bytes)?;
         self.position += 1;
         let v = f(self);

@@ -10,6 +10,7 @@
 //! assumed to have the same names in all versions.
 
 mod compare;
+// Validates the request body of a server-side apply.
 mod config;
 mod fields;
 mod list_items;
@@ -480,6 +481,7 @@ fn prune(
     if previously_applied.is_subset(&owned) {
         return merged;
     }
+    // Each set is extended by the ancestors of its fields that the schema declares as properties, such as `spec` for `spec.replicas`.
     let previously_applied = previously_applied.clone().with_declared_ancestors(cursor);
     let owned = owned.with_declared_ancestors(cursor);
     let merged_fields = applied_fields(cursor, &merged).with_declared_ancestors(cursor);

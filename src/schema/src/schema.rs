@@ -176,7 +176,7 @@ pub struct Schema {
     pub never_omitted_indices: Vec<u16>,
     /// Indices of the properties whose default has to be set.
     pub defaulted_indices: Vec<u16>,
-    /// The schema of the values of a map, of additional properties of a struct, or of the object of a `PropsOr`.
+    /// The schema of the values of a map, of additional properties of a struct, or of the object of a `JsonSchemaUnion`.
     pub additional_properties: Option<SchemaRef>,
     /// The schema of list items.
     pub items: Option<SchemaRef>,
@@ -192,7 +192,7 @@ pub struct Schema {
     pub embedded_resource: bool,
     /// Whether null is a valid value (custom resources).
     pub nullable: bool,
-    /// `discriminator;field=Name,…` of a union, or empty.
+    /// `x-kubernetes-unions` as `discriminator;field=Name,…`, where `Name` is the value of the discriminator that selects the field; or empty.
     pub union: Text,
     /// The description.
     pub description: Text,

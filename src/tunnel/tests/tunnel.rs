@@ -94,6 +94,7 @@ async fn the_node_refuses_other_addresses() {
     assert_eq!(why, "127.0.0.2 does not belong to this node");
     let why = refused("localhost", 80).await;
     assert!(why.contains("with an address"), "{why}");
+    // A reserved port is bound, but nothing listens on it.
     let port = kontiki_base::testing::reserve_tcp_port()
         .expect("a port")
         .port();

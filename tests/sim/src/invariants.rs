@@ -5,6 +5,7 @@ pub(crate) mod committed_is_never_lost;
 pub(crate) mod linearizable;
 pub(crate) mod logs_match;
 pub(crate) mod one_leader_per_term;
+// Machines that have applied the same entries have the same state.
 pub(crate) mod states_are_equal;
 pub(crate) mod watches_have_no_gaps;
 

@@ -3,7 +3,7 @@
 //!
 //! `sim --seeds 1..1000` runs seeds and prints the seeds that violate an invariant. `sim --seed 17
 //! --trace` replays one and prints all of its events. A seed always gives exactly the same run,
-//! which is checked too. The faults are in [`scenario`], the checks in [`invariants`].
+//! which is checked too. [`scenario`] plans the faults, [`faults`] injects them, and the checks are in [`invariants`].
 
 mod clients;
 mod cluster;
@@ -13,6 +13,7 @@ mod liveness;
 mod run;
 mod scenario;
 mod trace;
+// Simulated clients that watch all changes, as the API server's watch cache does.
 mod watchers;
 
 use std::collections::BTreeMap;

@@ -64,6 +64,7 @@ impl Etcd {
                 client_address: *client,
             });
         }
+        // The load generator is a child process. `KIND` selects what it runs; `ChildRequest::Specific` wraps the requests of only that kind.
         let client = Child::start(etcd_client::KIND, "etcd's client")?;
         let mut etcd = Etcd {
             members,

@@ -33,6 +33,7 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
         ClusterConfigs::new(kontiki, &["--endpoint", "192.0.2.1:6443"])?,
     );
     let kubeconfig = cluster.kubeconfig();
+    // Boots the node 192.0.2.NUMBER. Returns the owner of its disk files, the time until it was ready, and its QEMU process.
     let start = |number: u8, document: &str| -> Result<_> {
         let node_config = format!(
             "disks: {{state: /dev/vdb}}\nnetwork: {{links: [{{addresses: [192.0.2.{number}/24], name: eth0}}]}}"
@@ -46,8 +47,10 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
                 &bootstrap_args.each_ref().map(String::as_str)[..],
                 &["--kubeconfig", &kubeconfig],
             ];
+            // Repeats the command on the machines' network until it succeeds, with any output.
             lan.run_until(DEADLINE, kontiki, &bootstrap_args.concat(), |_| true)?;
         }
+        // The lines of the console are discarded.
         node_vm::wait_until_ready(&mut machine, |_| ())?;
         Ok((node, started.elapsed(), machine))
     };

@@ -42,6 +42,7 @@ const IDLE_SPAN: Duration = Duration::from_secs(60);
 pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     let image = sample_image()?;
     let _host = TestHost::enter()?;
+    // The number of a master or worker is the end of its name and address.
     let mut master = TestMaster::new(kontiki, 1)?;
     master.start(&["server", "--controllers", "*"])?;
     let line = master.kontiki(&["token", "create", "--print-join-command"])?;

@@ -58,7 +58,7 @@ pub enum ServiceProxyRequest {
     },
 }
 
-/// The request handler of the child process.
+/// The request handler of the child process. `ChildRequest::Specific` wraps the requests that only this kind of child supports.
 #[derive(Debug, Default)]
 pub struct ServiceProxy {
     tasks: Tasks,

@@ -1,6 +1,7 @@
 //! Long cluster test: workloads of every kind run on a lab (a local cluster of `kontiki lab`) with
 //! three masters, whose leader is killed while they start and again during a drain.
 
+// Another long test: PostgreSQL and ZooKeeper keep their data through node faults.
 mod databases;
 
 use std::time::Duration;
@@ -48,6 +49,7 @@ fn wait_for_values(lab: &TestLab, objects: &str, path: &str, expected: &[&str]) 
     wait_for(lab, &line, is_expected).map(drop)
 }
 
+/// Imports the workloads' image with `kontiki lab exec`, and sets the node label `pool`, by which the workloads select their nodes.
 fn prepare_worker(lab: &TestLab, worker: &str, pool: &str) -> Result<()> {
     let image = sample_image()?;
     let import = [worker, "--", "kontiki", "image", "import", &image];

@@ -12,7 +12,7 @@ use kontiki_tests::process;
 
 const CA_HASH_FLAG: &str = "--discovery-token-ca-cert-hash";
 
-/// A master without the token cleaner, which would delete expired tokens before a test has tried them.
+/// A master without the token cleaner, which would delete expired tokens before a test has tried them. `n` numbers its name and address.
 fn start_master(n: u8, extra_args: &[&str]) -> Result<TestMaster> {
     let mut server = TestMaster::new(&process::kontiki_path()?, n)?;
     let server_args = ["server", "--controllers", "*,-token-cleaner-controller"];

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::{KubeletFixture, WAIT_TIMEOUT, is_ready};
 
 pub(super) fn root_of_a_pod_is_not_root_of_the_node(node: &KubeletFixture) -> Result<()> {
+    // The caller has created the Secret `keys`, whose key `word` has the value `sesame`.
     let script = "cat /keys/word /proc/self/uid_map > /data/seen && exec sleep 1000";
     let container = json!({
         "name": "c", "command": ["sh", "-c", script],
@@ -36,6 +37,7 @@ pub(super) fn root_of_a_pod_is_not_root_of_the_node(node: &KubeletFixture) -> Re
         })?;
         ensure!(node.pod("isolated")["status"]["phase"] == "Pending");
     }
+    // The grace period is one second.
     node.delete_pod("isolated", 1)?;
     node.wait_for_pod_removal("isolated")
 }

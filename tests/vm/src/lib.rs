@@ -9,6 +9,7 @@
 
 mod accelerator;
 mod binaries;
+// Generates the machine configs of a test cluster of node images.
 mod cluster_configs;
 mod initrd;
 pub mod node_vm;

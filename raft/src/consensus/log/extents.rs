@@ -25,6 +25,7 @@ struct Extent {
 
 impl Extent {
     fn is_full(&self, now: Instant) -> bool {
+        // The limit is scaled down only on a simulated machine.
         self.bytes >= platform::scaled_byte_limit(LOG_EXTENT_BYTES)
             || now - self.first_appended >= LOG_EXTENT_AGE_MAX
     }
@@ -45,7 +46,7 @@ pub(crate) struct Retention {
     /// The last entry that all active members (those that have responded recently) have. Only the leader knows the progress of other
     /// members.
     pub(crate) replicated_index: u64,
-    /// A bigger log is cut to `bytes_kept`, even if a member still needs the entries.
+    /// A bigger log is cut to `bytes_after_purge`, even if a member still needs the entries.
     pub(crate) bytes_max: u64,
     pub(crate) bytes_after_purge: u64,
 }

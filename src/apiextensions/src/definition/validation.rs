@@ -253,6 +253,8 @@ fn validate_stored_versions(errors: &mut Errors, definition: &Value) {
     }
 }
 
+/// Validates the annotation `api-approved.kubernetes.io`, which CRDs in Kubernetes' own API groups need: the URL of an approval, or a
+/// reason why there is none (`Bypassed`).
 fn validate_approval(errors: &mut Errors, definition: &Value, old: Option<&Value>) {
     if !approval::is_protected(text(definition, &["spec", "group"])) {
         return;

@@ -39,6 +39,7 @@ fn with_metadata(schema: Schema) -> Schema {
     schema.with_properties(properties)
 }
 
+/// An optional property without a default. `omit` and `empty_value` describe how Go encodes an empty field of a built-in kind.
 fn property(name: &str, schema: SchemaRef) -> Property {
     Property {
         name: Cow::Owned(name.to_owned()),
@@ -132,6 +133,7 @@ mod tests {
 
     #[test]
     fn objects_have_metadata_and_lists_their_keys() {
+        // The last argument is the nesting depth.
         let root = StructuralNode::parse(
             &json!({"type": "object", "properties": {
                 "metadata": {"type": "object", "properties": {"name": {"type": "string", "maxLength": 3}}},

@@ -115,7 +115,8 @@ fn check(
         }
         return false;
     }
-    // Successful checks are counted as upstream does: one for each validator that applies.
+    // Successful checks are counted as upstream does: one for each validator that applies. If no alternative of an `anyOf` or `oneOf`
+    // matches, the count decides whose errors are shown.
     out.match_count += 4;
     if let Some(c) = constraints {
         if out.can_stop_early() {

@@ -33,6 +33,7 @@ impl AdmissionPlugin for DefaultIngressClass {
             return Ok(());
         }
         let classes = ("networking.k8s.io", "ingressclasses");
+        // `None`: no class is ranked last for being built in.
         if let Some(class) =
             default_class(cx.objects, classes, DEFAULT_INGRESS_CLASS_ANNOTATION, None)
         {

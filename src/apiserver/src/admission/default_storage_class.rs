@@ -33,6 +33,7 @@ impl AdmissionPlugin for DefaultStorageClass {
             return Ok(());
         }
         let classes = ("storage.k8s.io", "storageclasses");
+        // The last argument is Kontiki's built-in class, which is chosen only if no other class is marked as the default.
         if let Some(class) = default_class(
             cx.objects,
             classes,

@@ -192,6 +192,7 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
             "node {node} UID mismatch: expected {owner_uid} got {uid}"
         ));
     }
+    // References have the form `plural/name`. Projected tokens, trust bundles and certificates use a resource without naming an object.
     let references = referenced_objects(pod);
     let referenced = references.first().and_then(|r| r.split('/').next());
     match referenced.or(unnamed_projected_resource(pod)) {

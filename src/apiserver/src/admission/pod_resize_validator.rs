@@ -31,9 +31,11 @@ impl AdmissionPlugin for PodResizeValidator {
         request: &AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
+        // Only a change to the spec of a pod that is bound to a node is checked. `pod` is the new pod.
         let Some((pod, _, node_name)) = bound_pod_spec_change(request) else {
             return Ok(());
         };
+        // The arguments are group, plural, namespace and name.
         let Some(node) = cx.objects.get("", "nodes", "", node_name) else {
             return Err(request.forbidden(format!("node {node_name:?} not found")));
         };

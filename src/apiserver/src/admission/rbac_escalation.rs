@@ -37,6 +37,7 @@ impl AdmissionPlugin for RbacEscalation {
             new: object,
             old: request.old_object,
         };
+        // `is_authorized` is a function that asks whether the user may do something else, here `escalate` or `bind`.
         escalation::check(&write, cx.rbac, cx.is_authorized)
     }
 }

@@ -60,6 +60,8 @@ pub(crate) struct Event {
 }
 
 impl Event {
+    /// The event for a created or updated object. `form` is the API version and CRD revision of a custom resource; `None` for built-in
+    /// kinds.
     pub(super) fn for_write(
         kind: EventKind,
         object_key: &str,

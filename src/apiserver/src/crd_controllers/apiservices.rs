@@ -98,6 +98,7 @@ pub(super) fn start(api: &Arc<dyn Api>, definitions: Informer<DefinitionView>, t
         services,
         client: Client::new(api.clone(), MANAGER),
     };
+    // One worker reconciles the queue.
     kontiki_reconcile::run(tasks, &queue, 1, Arc::new(controller));
 }
 

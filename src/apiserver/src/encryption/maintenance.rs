@@ -2,7 +2,8 @@
 //! key file.
 //!
 //! Every master keeps its key file up to date. The leader re-encrypts objects; the key record shows a new leader whether that work is
-//! unfinished.
+//! unfinished: its `rewritten_at` is the revision at which all objects had the newest key, and `None` until then. The `None` in reads of the
+//! store selects the newest applied state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -157,6 +158,7 @@ impl EncryptedStore {
 
     /// Whether all other masters have registered in the store which keys they have. Releases without encryption never register.
     async fn all_masters_support_encryption(&self) -> Result<bool, StoreError> {
+        // The time since each Raft member last responded, by member id. Only the ids are used here.
         let members = self.config.masters.last_contacts().await;
         let members = members.ok_or_else(|| StoreError::Unavailable {
             reason: "the members of the cluster are not known yet".into(),
@@ -257,6 +259,7 @@ impl EncryptedStore {
             let mut range = Range::prefix(*resource);
             loop {
                 let page = self.store.range(range.clone(), None, REWRITE_OBJECTS_MAX)?;
+                // A value is encrypted with a data key, which is encrypted with one of the cluster's keys. This is the id of the latter.
                 let key_id = |kv: &KeyValue| {
                     let parsed = EncryptedValue::parse(&kv.value);
                     parsed

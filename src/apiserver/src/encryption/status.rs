@@ -62,6 +62,7 @@ impl EncryptedStore {
 
     fn read_status(&self) -> Result<EncryptionStatus, StoreError> {
         let current = self.keyring.reload()?;
+        // The cluster's encryption keys, as they are stored.
         let record = &current.record;
         let mut status = EncryptionStatus::default();
         let mut secrets_by_key: BTreeMap<String, u64> = BTreeMap::new();
@@ -97,6 +98,7 @@ impl EncryptedStore {
         });
         status.keys = keys.collect();
         status.is_rewriting = !record.keys.is_empty() && record.rewritten_at.is_none();
+        // Each master stores the ids of the keys that it has under its member id. The limit 0 reads all of these entries.
         let masters = Range::prefix(keys::ENCRYPTION_MASTERS);
         for kv in self.store.range(masters, None, 0)?.kvs {
             let text = String::from_utf8_lossy(&kv.value);

@@ -203,6 +203,7 @@ impl Engine {
                 subresource: "status",
                 time: &now,
             };
+            // The empty list: there are no field changes in other API versions.
             managed_fields::on_write(&kind, Some(&old.decode()), object, write, &[]);
         }
     }

@@ -84,6 +84,7 @@ impl WatchOptions {
 
 /// An item of a watch.
 pub(crate) enum WatchItem {
+    /// An event as this watcher receives it: its type is adjusted for the watcher's selectors.
     Event(Delivery),
     /// All events up to this revision have been sent.
     Bookmark {

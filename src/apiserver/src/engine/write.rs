@@ -149,6 +149,7 @@ impl Engine {
         object_key: ObjectName<'_>,
         value: &Value,
     ) -> Result<bool, ApiError> {
+        // Only custom resources have a form: their shape in one version at one revision of their CustomResourceDefinition.
         let Some(form) = &kind.form else {
             return Ok(false);
         };

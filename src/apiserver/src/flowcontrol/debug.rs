@@ -78,6 +78,7 @@ impl FlowControl {
                     queue.waiting.to_string(),
                     queue.executing.to_string(),
                     queue.seats_in_use.to_string(),
+                    // The virtual time at which the next request of the queue starts, in seat-seconds.
                     format!("{:.8}ss", queue.next_start),
                     queue.seats_waiting.to_string(),
                     queue.seats_waiting.to_string(),
@@ -132,6 +133,7 @@ impl FlowControl {
                     request.distinguisher.to_string(),
                     time(scheduled.arrived_at),
                     scheduled.seats.to_string(),
+                    // `FinalSeats` and `AdditionalLatency` are always zero.
                     "0".to_owned(),
                     "0s".to_owned(),
                     scheduled.started_at.map_or_else(|| NEVER.to_owned(), time),

@@ -283,6 +283,7 @@ pub(super) struct Waiting<'a> {
 }
 
 impl Waiting<'_> {
+    /// Ends the wait, and records its time as that of an executed request.
     pub(super) fn has_started(mut self) {
         self.has_started = true;
     }

@@ -1,4 +1,6 @@
 //! The Prometheus metrics of admission: durations and rejections per plugin, phase and webhook. No I/O.
+//!
+//! A phase, which upstream's metrics call a *step*, is the run of all mutating or of all validating plugins.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -59,7 +61,7 @@ struct FailOpenLabels {
     r#type: &'static str,
 }
 
-/// The metrics of webhooks, and the metric families that [`StepMetrics`] records into.
+/// The metrics of webhooks and of Pod Security, and the metric families that [`StepMetrics`] records into.
 #[derive(Clone)]
 pub(crate) struct WebhookMetrics {
     plugins: Family<PluginLabels, AtomicHistogram, Histograms>,

@@ -8,6 +8,7 @@ use super::policy::{Level, LevelVersion, Version};
 
 mod host;
 mod privileges;
+// The checks of AppArmor, SELinux and seccomp settings.
 mod profiles;
 mod sysctls;
 mod users;
@@ -56,7 +57,8 @@ const fn restricted(
     }
 }
 
-/// All checks, in the order in which their messages appear.
+/// All checks, in the order in which their messages appear. The lists of safe sysctls and of allowed SELinux types grow at their end with
+/// the releases, so a revision names how many of the first entries it allows.
 const CHECKS: [Check; 19] = [
     baseline("appArmorProfile", &[(0, profiles::app_armor)]),
     baseline(

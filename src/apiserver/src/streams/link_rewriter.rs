@@ -23,7 +23,7 @@ use crate::body::{Body, BodyError};
 /// The header with the original path.
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
-/// Redirects to the path of the proxy with a trailing slash, which relative links need.
+/// Redirects to the path of the proxy with a trailing slash, which relative links need. `rest` is the part of the path after `proxy`.
 pub(super) fn redirect_to_trailing_slash<B>(
     rest: &str,
     req: &Request<B>,

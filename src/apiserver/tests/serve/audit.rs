@@ -30,6 +30,7 @@ impl AuditedCluster {
             log: AuditLogConfig {
                 path: path.clone(),
                 size_bytes_max: 1 << 30,
+                // Zero means no limit, for both the age and the number of rotated files.
                 age_max: Duration::ZERO,
                 backups_max: 0,
             },
@@ -205,6 +206,7 @@ async fn events_have_the_annotations_of_webhooks() {
         FakeWebhookServer::start(&["http/1.1"]).await,
     );
     let c = &log.cluster;
+    // The path selects the response: `once` patches the object, `garbage` is not JSON, and `warn` has the audit annotation `reason: gap`.
     let hook = |path, fields| hooks.webhook_entry(path, "configmaps", fields);
     c.configure_mutating("m", vec![hook("once", json!({}))])
         .await;

@@ -444,6 +444,7 @@ async fn bound_tokens_are_valid_while_their_pod_exists() {
         request("Node", &node).await,
     );
     let get = async |token: &str, path: &str| {
+        // `None`: no client certificate.
         c.send_with_token(None, Some(token), Method::GET, path, "")
             .await
             .status

@@ -184,6 +184,7 @@ async fn statusz_shows_the_version() {
     );
     let status = send_with_header(&c, (Method::GET, "/statusz"), accept, Value::Null).await;
     assert_eq!(status.json()["binaryVersion"], version);
+    // Without a client certificate, the request is anonymous.
     assert_eq!(c.send(None, Method::GET, "/statusz", "").await.status, 403);
     c.tasks.stop().await;
 }

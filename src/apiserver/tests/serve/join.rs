@@ -1,5 +1,6 @@
 //! Tests the permissions of bootstrap tokens (used by machines that join) and the endpoints under `/kontiki/v1/`, against an API server
-//! with an in-memory store.
+//! with an in-memory store. The first argument of `send` and `send_with_token` is the client certificate. In paths, groups and token roles,
+//! `server` means a master.
 
 use std::sync::Arc;
 

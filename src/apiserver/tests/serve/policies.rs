@@ -242,6 +242,7 @@ async fn a_token_is_valid_while_its_secret_contains_it() {
     let uid = account["metadata"]["uid"].as_str().expect("a uid");
     let signed = c.server.token_for_secret(("default", "s"), "default", uid);
     let token = signed.expect("a token");
+    // The token is the only credential: `None` is the client certificate.
     let send_request = async || {
         let path = format!("{NAMESPACE}/pods");
         let response = c

@@ -103,6 +103,7 @@ async fn links_of_proxied_pages_are_rewritten() {
         "connection: close\r\n\r\n<a href=\"/next\">x</a>"
     );
     let port = start_web_server(&tasks, page).await;
+    // The kubelet's port is 0, because this test does not call the kubelet.
     c.create_node_and_pod(0).await;
     c.open_tunnel(&tasks).await;
     let proxy = format!("/api/v1/namespaces/default/pods/web:{port}/proxy");

@@ -174,6 +174,7 @@ async fn pods_are_reached_through_the_tunnel_of_their_node() {
         (200, &b"no certificate"[..])
     );
 
+    // Only nodes may request the path that opens a tunnel.
     let admin = c
         .send_as_admin(Method::GET, kontiki_tunnel::PATH, Value::Null)
         .await;

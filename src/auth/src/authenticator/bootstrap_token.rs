@@ -46,7 +46,7 @@ impl TokenAuthenticator for BootstrapTokenAuthenticator {
         let name = format!("{SECRET_PREFIX}{}", token.id());
         let find = || self.objects.get("", "secrets", NAMESPACE, &name);
         let mut secret = find();
-        // Another master may have just created the Secret.
+        // Another master may have just created the Secret. `read_index` waits until the cache has all committed writes.
         if secret.is_none() && self.objects.read_index().await.is_ok() {
             secret = find();
         }

@@ -23,6 +23,7 @@ mod configuration;
 mod issuer;
 mod issuer_keys;
 mod key_set;
+// The CEL expressions that map the claims of a token to a user, and that validate both.
 mod mapping;
 
 pub use configuration::{AnonymousAccess, AuthenticationConfiguration, ConfigurationError};
@@ -53,7 +54,7 @@ struct ConfiguredIssuer {
 }
 
 impl JwtAuthenticator {
-    /// An authenticator without issuers. `client` fetches their documents, in `tasks`.
+    /// An authenticator without issuers. `client` fetches their discovery documents and key sets, in `tasks`.
     pub fn new(
         client: Arc<dyn DocumentClient>,
         clock: Arc<dyn Clock>,

@@ -1,5 +1,5 @@
 //! The node authorizer: lets a kubelet read the objects that its pods use, and write its own objects. Reads pods and related objects from
-//! the watch cache.
+//! the watch cache. Every node may also read the Secrets and ConfigMaps that its built-in gateway needs for TLS (`gateway_references`).
 //!
 //! Follows upstream's "Using Node Authorization". The admission plugin `NodeRestriction` checks the content of writes.
 

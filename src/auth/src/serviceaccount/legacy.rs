@@ -90,6 +90,7 @@ pub(super) fn user(token: &str, claims: &Value, objects: &dyn ObjectReader) -> O
     if !is_valid || object::uid(&find("serviceaccounts", name)?) != uid {
         return None;
     }
+    // The user of a legacy token has no `extra` attributes.
     Some(super::user_info(namespace, name, uid, Vec::new()))
 }
 

@@ -8,6 +8,7 @@ use crate::error::EvaluationError;
 use crate::opaque::Opaque;
 use crate::value::{EvaluationResult, Value};
 
+/// Calls a function of this library; `None` if it has no overload for this name and these arguments.
 pub(super) fn call<'a>(
     _: &mut Budget<'_>,
     function: &str,

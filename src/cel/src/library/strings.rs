@@ -6,6 +6,7 @@ use crate::budget::Budget;
 use crate::error::EvaluationError;
 use crate::value::{EvaluationResult, Text, Value};
 
+/// Calls a string function; `None` if this library has no such function for these argument types.
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,

@@ -7,6 +7,7 @@ use crate::opaque::Opaque;
 use crate::opaque::url::{Url, parse};
 use crate::value::{EvaluationResult, Key, Text, Value};
 
+/// Calls a function of this library; `None` if it has no function with this name and these argument types.
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,
@@ -42,6 +43,7 @@ pub(super) fn call<'a>(
 fn query<'a>(budget: &mut Budget<'_>, url: &Url) -> EvaluationResult<'a> {
     let mut parts: BTreeMap<Key<'a>, Vec<Value<'a>>> = BTreeMap::new();
     for (key, value) in form_urlencoded::parse(url.query.as_bytes()) {
+        // Each parameter adds up to two items: an entry of the map, and a value in its list.
         budget.charge_item_allocation(2)?;
         let key = Key::String(Text::Shared((&*key).into()));
         parts.entry(key).or_default().push(Value::text(&*value));

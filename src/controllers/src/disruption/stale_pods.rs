@@ -36,6 +36,7 @@ pub(super) fn start(context: &ControllerContext, pods: &Informer<Pod>) {
         client: context.client("disruption-controller"),
         context: context.clone(),
     };
+    // With one worker.
     run(&context.tasks, &queue, 1, Arc::new(controller));
 }
 

@@ -238,6 +238,7 @@ impl ScalingPlan {
                 (limited.replicas, reason)
             }
         };
+        // Upstream sets this condition when it scales a target to zero. This controller never sets it.
         self.conditions.retain(|c| c.kind != "ScaledToZero");
         self.desired_replicas = desired;
         self.rescale = (desired != current).then_some(Rescale {

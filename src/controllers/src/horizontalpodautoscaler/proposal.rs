@@ -261,6 +261,7 @@ impl ProposalContext<'_> {
         let milli_value = get(source, &["target", "averageValue"]).and_then(parse_milli_value);
         let target = PerPodTarget::Average {
             milli_value: milli_value.unwrap_or(0),
+            // A custom metric measures no resource, so the special rule for the CPU usage of starting pods does not apply.
             resource: "",
         };
         let proposal = self.propose_from_pod_metrics(measured, target)?;

@@ -188,6 +188,7 @@ fn plan_status<'a>(
     content: &'a VolumeSnapshotContent,
 ) -> Result<Option<SnapshotStep<'a>>, String> {
     let name = &content.metadata.name;
+    // A content is reserved for the snapshot that its `volumeSnapshotRef` names, and bound once that reference also has the uid.
     if !content.is_reserved_for(input.snapshot) {
         return Err(format!(
             "VolumeSnapshotContent [{name}] is bound to a different snapshot"

@@ -67,6 +67,7 @@ impl Server {
         answer: &Message,
         socket: &UdpSocket,
     ) {
+        // `request` is `None` if the packet was invalid; then only the server's own size limit for answers applies.
         let limit = request.map_or(UDP_BYTES_MAX, |r| message::udp_limit_bytes(&r.message));
         let Some(bytes) = self.encode_and_count(incoming, request, answer, limit) else {
             return;

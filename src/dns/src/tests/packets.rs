@@ -78,6 +78,7 @@ proptest! {
         let got = read.answers.len();
         prop_assert_eq!(&read.answers[..], &m.answers[..got]);
         prop_assert_eq!(read.metadata.truncation, got < records.into());
+        // An A record with a compressed name has 16 bytes.
         prop_assert!(got == usize::from(records) || bytes.len() + 16 > limit.into(), "another record would have fit");
         prop_assert_eq!(read.edns.is_some(), edns);
     }

@@ -1,5 +1,5 @@
 //! Tests the DNS server over UDP and TCP: message sizes, pipelining, connection limits, invalid requests and metrics. `TestServer`,
-//! from `tests.rs`, runs it on loopback with a fake API and sample Services.
+//! from `tests.rs`, runs it on loopback with a fake API and sample Services. The argument of `TestServer::start` is the upstream resolvers.
 
 use hickory_proto::op::{Edns, MessageType, OpCode};
 use hickory_proto::rr::DNSClass;
@@ -25,7 +25,7 @@ async fn read(stream: &mut TcpStream) -> Message {
     Message::from_vec(&read.expect("in time").expect("received")).expect("an answer")
 }
 
-/// A server whose service `empty` has this many endpoints.
+/// A server with an EndpointSlice of this many endpoints, and no ports, for the headless sample Service `empty`, which otherwise has none.
 async fn start_server_with_endpoints(count: usize) -> TestServer {
     let endpoints =
         (0..count).map(|i| json!({"addresses": [format!("10.244.{}.{}", i / 250, i % 250)]}));
@@ -164,6 +164,7 @@ async fn connections_of_one_client_are_limited() {
     let connect = || TcpStream::connect(server.address());
     let question = request("cluster.local.", RecordType::SOA);
     let mut streams = Vec::new();
+    // 64 is the server's `CONNECTIONS_PER_CLIENT_MAX`.
     for _ in 0..64 {
         let mut stream = connect().await.expect("it listens");
         write(&mut stream, &question).await;

@@ -36,6 +36,7 @@ pub(super) fn start(api: &Arc<dyn Api>, is_gateway_enabled: bool, tasks: &Tasks)
         classes,
         client: Client::new(api.clone(), COMPONENT),
     };
+    // One worker is enough, because the queue has only one key.
     run(tasks, &queue, 1, Arc::new(controller));
 }
 

@@ -141,6 +141,7 @@ impl<'a> RuleTranslator<'a> {
         );
         let retry = rule.retry.clone().unwrap_or_default();
         HttpRoute {
+            // Names the route's object in logs and metrics.
             source: format!("{} {}", self.kind.name(), self.name),
             matches: RequestMatch::default(),
             filters: self.translate_filters(&rule.filters),

@@ -439,6 +439,7 @@ fn parse_redirect_url(text: &str) -> Option<Redirect> {
         hostname: uri.host().map(Into::into),
         port: uri.port_u16(),
         path,
+        // A placeholder: `redirect` sets the status code.
         status: 0,
     })
 }

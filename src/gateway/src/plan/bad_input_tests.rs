@@ -1,5 +1,6 @@
 //! Unit tests of `GatewayPlan`, which computes the proxy's configuration from in-memory objects, for unusable certificates and for
 //! settings that would be unsafe to ignore. The objects are in the namespace `shop`, which also has the Services `a` and `b`.
+//! `route(name, hostnames, rules)` builds a route to the Gateway of `class_and_gateway(listeners)`.
 
 use std::time::Duration;
 
@@ -48,6 +49,7 @@ fn expired_and_mismatched_certificates_are_reported_and_not_served() {
             None
         );
         let listener = &plan.gateways().listeners().all[0];
+        // The third condition of a listener is `ResolvedRefs`.
         assert!(listener.conditions[2].message.contains(expected));
         assert!(!plan.config().listeners.contains_key(&8443));
     }
@@ -147,6 +149,7 @@ fn an_invalid_backend_keeps_its_share_of_connections() {
     let all =
         class_and_gateway(&json!([{"name": "tcp", "port": 5432, "protocol": "TCP"}])).into_iter();
     let plan = objects_with_services(all.chain([("TCPRoute", tcp)])).plan();
+    // `streams` has the backends of TCP and UDP listeners, by port.
     let backends = plan.config().streams[&5432].iter();
     let backends: Vec<_> = backends.map(|b| (b.name.as_str(), b.weight)).collect();
     assert_eq!(backends, [("shop/a:80", 1), ("", 4)]);

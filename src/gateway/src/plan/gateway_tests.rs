@@ -1,6 +1,6 @@
 //! Unit tests of `GatewayPlan`, which computes the proxy's configuration, for Gateway API objects: route matching, attachment to listeners,
 //! ReferenceGrants, certificates and TLS policies. The outcome of a simulated request is a status code or a list of backends, each as
-//! `NAMESPACE/SERVICE:PORT*WEIGHT`.
+//! `NAMESPACE/SERVICE:PORT*WEIGHT`. `FakeObjects` puts objects without a namespace into `shop`.
 
 use kontiki_api::object::text;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
@@ -198,6 +198,7 @@ fn routes_attach_to_the_listeners_that_allow_them() {
         config.listeners.keys().collect::<Vec<_>>(),
         [&80, &81, &5432]
     );
+    // `streams` has the backends of TCP and UDP listeners, by port.
     assert_eq!(config.streams[&5432][0].name, "shop/a:80");
     for (request, expected) in [
         ("GET http://a.example.com/", "shop/a:80"),
@@ -278,6 +279,7 @@ fn certificates_of_listeners_serve_the_hostnames_of_their_routes() {
         assert_eq!(tls(hostname).as_deref(), expected, "{hostname}");
     }
     let listeners = &plan.gateways().listeners().all;
+    // The third condition of a listener is `ResolvedRefs`.
     let reasons = listeners.iter().map(|l| l.conditions[2].reason);
     let expected = ["ResolvedRefs", "InvalidCertificateRef", "ResolvedRefs"];
     assert_eq!(reasons.collect::<Vec<_>>(), expected);

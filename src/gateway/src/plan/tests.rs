@@ -1,6 +1,7 @@
 //! Unit tests of `GatewayPlan`, which computes the proxy's configuration, for Ingresses: path and host matching, ingress-nginx annotations,
 //! canaries, TLS and incremental updates. The outcome of a simulated request is a status code, or the filters followed by the backends,
-//! each as `NAMESPACE/SERVICE:PORT*WEIGHT`.
+//! each as `NAMESPACE/SERVICE:PORT*WEIGHT`. `FakeObjects` puts objects into the namespace `shop`, and names the EndpointSlice of a Service
+//! `SERVICE-1`.
 
 use serde_json::{Value, json};
 
@@ -438,6 +439,7 @@ fn ten_thousand_hostnames_are_served() {
     let mut objects = FakeObjects::new(routes);
     let mut plan = GatewayPlan::new(options());
     plan.update(&objects.initial_changes(), &objects, now());
+    // Each hostname, and the empty one for all other hosts, has an entry for port 80 and one for port 443.
     assert_eq!(plan.config().hosts.len(), 20_002);
     let (kind, changed) = ingress("i7", &[], &["h7.example.com/=t"]);
     let name = objects.put(kind, changed);

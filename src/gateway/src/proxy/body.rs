@@ -174,7 +174,7 @@ fn take_frame(bytes: &mut Bytes) -> Option<Frame<Bytes>> {
     (!bytes.is_empty()).then(|| Frame::data(std::mem::take(bytes)))
 }
 
-/// The body of a response to a client. The request is complete when the body finishes or is dropped.
+/// The body of a response to a client. The request is complete when the body finishes or is dropped; `record` counts and logs it on drop.
 #[derive(Debug)]
 pub(crate) struct ResponseBody {
     content: Content,
@@ -197,6 +197,7 @@ pub(crate) struct ForwardedBody {
     pub(crate) connection: Option<Box<Http1Connection>>,
     /// Counts the request as active on its HTTP/2 connection.
     pub(crate) http2_stream_guard: Option<Arc<()>>,
+    /// Counts the request as in flight at its endpoint, which also has the connection pool.
     pub(crate) in_flight: InFlightGuard,
     /// The deadline for the complete response.
     pub(crate) deadline: Option<Pin<Box<Sleep>>>,
@@ -291,6 +292,7 @@ impl Body for ResponseBody {
                 frame
             }
         };
+        // On HTTP/2, a chunk that is handed over starts the timer for a client that does not read it.
         if this.active_request.is_some() {
             send_timeout::observe_response_poll(frame.is_ready());
         }

@@ -82,6 +82,7 @@ impl Connector {
     ) -> Result<Transport, ConnectError> {
         let connected = async {
             let stream = connect_tcp(address).await.map_err(ConnectError::Tcp)?;
+            // No bytes have been read ahead, so there are none to replay.
             let stream = ReplayStream::new(Bytes::new(), stream);
             if !matches!(self.protocol, BackendProtocol::Https { .. }) {
                 return Ok(Transport::Tcp(stream));

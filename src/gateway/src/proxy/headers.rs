@@ -205,7 +205,7 @@ pub(crate) struct HeaderEdits {
 }
 
 impl HeaderEdits {
-    /// Headers with an invalid name or value are skipped.
+    /// Headers with an invalid name or value are skipped. `source` names the object that defines the route, for the log.
     pub(crate) fn new(source: &str, changes: &HeaderChanges) -> HeaderEdits {
         let parse = |(name, value): &(String, String)| {
             let parsed = HeaderName::from_bytes(name.as_bytes())

@@ -216,6 +216,7 @@ async fn serve_http(
     });
     let io = TokioIo::new(transport);
     if let Some(activity) = activity {
+        // The executor drops a stream whose client does not accept a chunk of the response in time.
         let mut builder = http2::Builder::new(SendTimeoutExecutor);
         builder
             .timer(TokioTimer::new())
@@ -296,6 +297,7 @@ async fn tunnel(mut client: TcpStream, read_ahead: Bytes, backend: &SharedBacken
     let endpoints = backend.endpoints();
     let mut tried = Vec::new();
     while tried.len() < ENDPOINTS_TRIED_MAX as usize {
+        // Chooses an endpoint that was not tried yet. The guard counts this connection as load of the endpoint until it is dropped.
         let Some(in_flight) = endpoints.choose(&tried) else {
             return;
         };

@@ -159,6 +159,7 @@ async fn the_length_of_a_chunked_response_is_not_passed_on() {
 #[tokio::test]
 async fn a_cookie_keeps_a_client_at_its_endpoint() {
     let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
+    // Each server comes with the count of its requests.
     let (first, second) = (echo_server().await, echo_server().await);
     let backend = Backend {
         affinity: Affinity::Cookie("route".into()),

@@ -18,6 +18,7 @@ pub(super) fn check(config: &Config) -> Result<()> {
     if ip.is_loopback() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST {
         bail!("--api-virtual-ip {ip} is a loopback, multicast or broadcast address; {hint}");
     }
+    // `peer_address` is where the other masters reach this one.
     if [
         config.node_ip,
         config.advertise_address,

@@ -73,13 +73,16 @@ async fn check(role: Role, remote: &mut Option<(RestClient, String)>) -> Result<
     let (api, node) = match remote {
         Some(connected) => connected,
         none => {
+            // There are no flags, and `None` selects the configuration file at its default path.
             let options = config::merge_config_file(config::Options::default(), None)?;
+            // The addresses of the pod bridge do not count as addresses of the host.
             let host = HostFacts::read(options.pod_bridge.as_deref()).await;
             let config = Config::resolve(options, &host)?;
             none.insert((connect(role, &config)?, config.node_name))
         }
     };
     let get = |path: String| async move {
+        // The request has no content type and no body.
         api.request_raw(http::Method::GET, &path, "", Bytes::new())
             .await
     };

@@ -50,6 +50,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
     }
     check_keys(target, &disk, &config)?;
     for port in [config.secure_port, config.peer_port] {
+        // The error names "a master" as the likely owner of the port.
         check_port_is_free(config.bind_address, port, "a master")?;
     }
     let ca_pem = if target.wait {
@@ -66,6 +67,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
             .as_ref()
             .map(|s| format!("{:016x}", s.node_id)),
         settings: ClusterSettings::explicitly_set(&options, &config),
+        // The features that this version supports. Every master must support those that the cluster's state uses.
         features: Feature::all(),
     };
     let response = request_keys(target, &ca_pem, &request).await?;
@@ -158,6 +160,7 @@ async fn request_keys(
             Err(CallError::Refused(e))
                 if e.reason() == Reason::Unauthorized && e.to_string() == "Unauthorized" =>
             {
+                // The argument is added to the command that the message suggests for creating a token.
                 bail!(target.unknown_token_message(" --role server"))
             }
             Err(e) => return Err(e).context("the cluster rejected this master"),

@@ -71,7 +71,7 @@ pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()
     Ok(())
 }
 
-/// Whether a master responds, ready or not.
+/// Whether a master responds, ready or not. The request has no body, so its content type is empty.
 async fn api_server_responds(remote: &RestClient) -> bool {
     let answer = remote
         .request_raw(http::Method::GET, "/readyz", "", Bytes::new())

@@ -79,6 +79,7 @@ impl DraDrivers {
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
         self.tasks.get_or_init(|| tasks.clone());
         self.queue.add(DriverCheck::DiscoverDrivers);
+        // One worker reconciles the queue.
         run(tasks, &self.queue, 1, self.clone());
     }
 
@@ -185,6 +186,7 @@ impl PluginHandler for DraDrivers {
 
     async fn register(&self, plugin: PluginInfo) -> Result<(), RegistrationError> {
         let (name, supported) = (plugin.name, plugin.supported_versions);
+        // `SERVICES` are the versions of the gRPC service that the kubelet supports, such as `v1.DRAPlugin`, in order of preference.
         let Some(service) = SERVICES
             .into_iter()
             .find(|s| supported.iter().any(|v| v == s))

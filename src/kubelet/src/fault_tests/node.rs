@@ -68,6 +68,7 @@ impl FaultyNode {
                 })
         });
         let (executor, mounts) = (executor(), Arc::new(FakeMounts::default()));
+        // The argument is the subnet of the pods' addresses.
         let runtime = FakeRuntime::new([10, 244, 0, 0].into());
         let driver = {
             let _entered = executor.enter();
@@ -145,6 +146,7 @@ impl FaultyNode {
         {}
     }
 
+    /// Sleeps. The fake runtime lists a container as exited only some relists after its exit event; each pause counts as one relist.
     pub(super) fn pause(&self, duration: Duration) {
         self.runtime.count_relist();
         self.executor

@@ -1,4 +1,7 @@
 //! Plans the commands for a terminating or terminated pod: stopping containers, cleanup and deletion. No I/O.
+//!
+//! `since` is when the termination began. `state.operations` are the commands that still run. `state.is_deleted` means that the pod object
+//! is gone from the API, and `is_deleting()` that it has a deletion timestamp.
 
 use std::time::Duration;
 
@@ -45,6 +48,7 @@ pub(super) fn sync_terminated_pod(
     }
     let is_deleted = input.state.is_deleted;
     if !is_deleted && !input.pod.metadata.is_deleting() {
+        // `Released`: the cgroup and the volumes are gone. `Removed`: the logs are gone too.
         let is_released = matches!(
             input.state.setup,
             PodSetupState::Released | PodSetupState::Removed
@@ -107,6 +111,7 @@ fn stop_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, since: Times
     } else {
         input.pod.grace_seconds()
     };
+    // A termination that the node forces (eviction, preemption or shutdown) limits the grace period.
     let grace_max = input
         .state
         .forced_termination
@@ -118,6 +123,7 @@ fn stop_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, since: Times
         .observed()
         .running_containers()
         .partition(|c| position(c).is_some());
+    // `None` is the restart reason: these containers are not restarted.
     for c in &others {
         plan.push_stop(input, c, grace, message(c), None);
     }

@@ -1,4 +1,5 @@
-//! Admits or rejects a new pod, and preempts other pods for a critical pod.
+//! Admits or rejects a new pod, and preempts other pods for a critical pod. An admitted pod's requests and limits are recorded in
+//! `allocations`, and count against the node's capacity from then on.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -150,6 +151,7 @@ mod tests {
         cache.wait_for_sync().await;
         cache.insert(serde_json::from_value(node("stale")).expect("a node"));
         for zone in ["a", "b"] {
+            // The arguments are the pod's name, its spec, and further fields of its one container.
             kubelet.put_pod(zone, json!({"nodeSelector": {"zone": zone}}), &json!({}));
         }
         kubelet

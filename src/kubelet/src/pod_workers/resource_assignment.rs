@@ -21,7 +21,7 @@ const DISCONNECT_DELAY: Duration = Duration::from_secs(1);
 const CHANGE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 impl PodWorkers {
-    /// Starts to serve device plugins and monitoring agents.
+    /// Starts to serve device plugins, and the PodResources API from which monitoring agents read the assignments.
     pub(super) fn start_resource_manager(&self) {
         let inner = &self.inner;
         let (workers, token) = (self.clone(), inner.tasks.token().clone());
@@ -62,6 +62,7 @@ impl PodWorkers {
     /// Whether the node can still reject a new pod. No status is written until that is decided, because clients would show waiting
     /// containers instead of the reason for the rejection.
     pub(super) fn awaits_resource_assignment(&self, state: &PodState, pod: &Pod) -> bool {
+        // `Sync` is the stage before the termination begins.
         state.worker_state == PodWorkerState::Sync
             && pod.status.start_time.is_none()
             && state.runtime.observed.sandboxes.is_empty()
@@ -183,6 +184,7 @@ impl PodWorkers {
                     is_terminated
                 }
                 None => {
+                    // A pod without a state has ended if neither the API server nor the static pods have it, once both are known.
                     inner.pods.assigned.has_synced()
                         && inner
                             .static_pods

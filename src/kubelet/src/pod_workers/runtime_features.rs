@@ -103,6 +103,7 @@ impl PodWorkers {
 
 #[cfg(test)]
 mod tests {
+    // `put_pod` takes the pod's name, fields of its spec, and fields of its only container.
     use kontiki_api::catalogue::known;
     use serde_json::{Value, json};
 

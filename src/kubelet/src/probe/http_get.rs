@@ -159,7 +159,7 @@ async fn get(location: &Location<'_>, action: &HttpGetAction) -> Result<Parts, S
     }
     let name =
         rustls_pki_types::ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
-    // Pods can have self-signed certificates.
+    // Pods can have self-signed certificates. The empty list offers no ALPN protocol.
     let tls = kontiki_pki::tls::client_without_verification(&[]).map_err(|e| e.to_string())?;
     let tls = tokio_rustls::TlsConnector::from(std::sync::Arc::new(tls));
     let stream = tls.connect(name, stream).await.map_err(|e| e.to_string())?;

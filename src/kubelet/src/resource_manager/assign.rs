@@ -139,6 +139,7 @@ impl ResourceManager {
                 .cpu_manager
                 .as_ref()
                 .map(|machine| machine.pool_for_new_pod(&cpus)),
+            // The memory of the NUMA nodes that containers can be bound to; set only with the static memory policy.
             memory: self
                 .bindable_memory
                 .as_ref()
@@ -203,6 +204,7 @@ impl ResourceManager {
                 .select_for_container(&mut pools, pod, c, hint, lifetime)
                 .await?;
             out.containers.insert(c.name.clone(), chosen);
+            // `order` has the container names in start order.
             out.order.push(c.name.clone());
         }
         Ok(out)

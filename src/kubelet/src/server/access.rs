@@ -116,6 +116,7 @@ impl AccessControl {
             unauthorized()
         })?;
         let is_valid = object::get(&status, &["authenticated"]) == Some(&Value::Bool(true));
+        // `username` is the field that holds the user's name in a TokenReview.
         let user = is_valid.then(|| Arc::new(parse_user(&status["user"], "username")));
         self.users.insert(key, user.clone(), now, now + USER_TTL);
         user.ok_or_else(unauthorized)

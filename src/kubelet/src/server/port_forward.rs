@@ -115,6 +115,7 @@ async fn forward_input(
     port_count: usize,
     mut pending_pings: mpsc::Receiver<u32>,
 ) {
+    // While it waits for the client, `next_message` answers the runtime's pings, which `forward_output` queues.
     while let Some(message) = next_message(from, to, &mut pending_pings).await {
         let (channel, data, last) = match protocol.decode(message) {
             Some(ChannelMessage::Data(channel, data)) => (channel, data, false),

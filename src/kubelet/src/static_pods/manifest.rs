@@ -196,6 +196,7 @@ fn complete_and_validate(pod: &mut Value, source: ManifestSource<'_>) -> Result<
     }
     let referenced = referenced_objects(pod);
     let resource = referenced.first().and_then(|r| r.split('/').next());
+    // Some projected sources, such as `serviceAccountToken`, need the API without referring to an object by name.
     match resource.or(unnamed_projected_resource(pod)) {
         Some(resource) => Err(ManifestError::Reference(resource.to_owned())),
         None => Ok(()),

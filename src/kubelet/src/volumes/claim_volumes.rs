@@ -22,6 +22,7 @@ use crate::pod::Pod;
 use crate::pod::volume::{ClaimSource, NfsSource, Volume, VolumeSource};
 
 mod expansion_error;
+// Expands a `ReadWriteMany` volume on this node after another node has completed the expansion.
 mod shared_expansion;
 
 /// The types of conditions that report an expansion.
@@ -103,6 +104,7 @@ impl Volumes {
         let path = set_up.map_err(|e| e.with_step("MountVolume.SetUp", name))?;
         if let Some(size) = storage_quantity(&bound.claim.status.capacity) {
             let uid = &context.pod.metadata.uid;
+            // Remembers the size of the volume on this node, to detect later that another node has expanded it.
             self.expanded_sizes.add_pod(uid, name, size);
         }
         let expanded = self.expand(context.pod, &bound, source.read_only).await;

@@ -54,6 +54,7 @@ impl ImagePlugin {
     ) -> Result<(), VolumeError> {
         let _mounting = self.mount_lock.lock().await;
         let key = snapshot_key(pod_uid, volume);
+        // This mounts nothing: `dir` is only recorded in a label of the view, for `remove_orphaned_views`.
         let layers = self.runtime.create_image_view(image_id, &key, dir).await?;
         if self.mounts.is_mounted(dir)? {
             return Ok(());

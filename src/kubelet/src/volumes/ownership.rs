@@ -50,6 +50,7 @@ pub(super) async fn apply_fs_group(pod: &Pod, dir: &Path) -> Result<(), VolumeEr
     // A volume can have millions of files.
     let change = move || change_group(&root, Gid::from_raw(group), is_on_root_mismatch);
     let changed = tokio::task::spawn_blocking(change);
+    // A panic of the task is passed on, so the result is that of `change_group`.
     let changed = blocking::join(changed).await;
     changed.map_err(file_error("change the group of", dir))
 }

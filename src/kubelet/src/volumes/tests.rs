@@ -16,7 +16,9 @@ use crate::pod::volume::ClaimSource;
 
 mod csi;
 mod fs_group;
+// Tests of the read-only containerd snapshots that image volumes use.
 mod image_views;
+// Tests with real servers, tools and kernel drivers, which only `tests/vm` runs, in a virtual machine.
 mod in_vm;
 mod sub_paths;
 

@@ -136,7 +136,7 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
             );
         }
         if (family, direction) == (IpFamily::V4, Direction::Ingress) {
-            // The bridge floods these packets to all pods, whatever their policies allow. IPv6 has its own rules in `hooks`.
+            // The bridge floods these packets to all pods, whatever their policies allow. IPv6 has its own rules in `hook_commands`.
             let flooded = format!("ip daddr {{ {}, 255.255.255.255 }}", family.multicast());
             let bridge = &options.bridge;
             command(

@@ -49,7 +49,7 @@ struct SharedTableObject {
     reference_count: usize,
 }
 
-/// An update of the table as one transaction: first `before`, then the elements, then `after`.
+/// An update of the table as one transaction: first `create_commands`, then the elements, then `delete_commands`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableChanges {
     /// The family of the table.
@@ -95,6 +95,7 @@ pub(crate) struct PolicyTable {
     pub(crate) elements: ElementStore,
     chains: BTreeMap<Arc<ChainSpec>, SharedTableObject>,
     peer_sets: BTreeMap<BTreeSet<Arc<PodPeer>>, SharedTableObject>,
+    /// One set for each named port (protocol and name), with the address and port number of every pod that has such a port.
     port_sets: BTreeMap<(Protocol, String), SharedTableObject>,
     next_number: u64,
     /// Names of sets and chains that are not in the kernel yet.

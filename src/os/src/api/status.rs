@@ -31,6 +31,7 @@ pub(super) fn response(status: MachineStatus) -> StatusResponse {
         disk_bytes,
         disk_available_bytes,
         boot_id: boot_id.trim_end().to_owned(),
+        // A slot is one of the two root partitions between which upgrades alternate.
         slot: bootloader::running_slot().map_or_else(String::new, |s| s.partition_name().into()),
     }
 }

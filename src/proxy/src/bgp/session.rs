@@ -76,10 +76,11 @@ impl Connection {
 }
 
 fn refused(code: NotificationCode) -> SessionError {
+    // Subcode 0 is "unspecific".
     SessionError::Refused(notification(code, 0))
 }
 
-/// Runs a session until it fails.
+/// Runs a session that announces `addresses`, the current addresses of load balancers, until it fails.
 pub(super) async fn run(
     local: LocalSpeaker,
     peer: BgpPeer,

@@ -1,4 +1,6 @@
 //! Unit tests of the service proxy's IPVS backend, against an in-memory kernel.
+//!
+//! `replace` programs a whole plan. Its second argument, the node's load balancer addresses, is empty in these tests.
 
 use ipvs_rs::fake::Kernel;
 use ipvs_rs::{Destination, Service};
@@ -64,6 +66,7 @@ fn set_service(
         vec![(frontend, Arc::new(route))]
     };
     let mut changes = RouteChanges::new();
+    // 0 is the Service's creation time, in seconds.
     plan.set_routes(&service, 0, routes, &mut changes);
     changes
 }

@@ -372,6 +372,7 @@ pub(super) fn write(config: &NftablesConfig, is_new: bool, out: &mut NftScript) 
     if config.family() == IpFamily::V4 {
         write_arp(config, out);
     }
+    // A separate table blocks pods from the metadata services of clouds.
     cloud_metadata::write(config, out);
     for ElementSet {
         kind,

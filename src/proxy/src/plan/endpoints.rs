@@ -175,6 +175,7 @@ fn candidate(view: &EndpointView, port: u16, node: &NodeTopology) -> Option<Cand
 
 /// Rejects addresses in slices that would send packets to the node itself, to a whole network, or to another Service.
 fn is_valid_endpoint(ip: IpAddr, node: &NodeTopology) -> bool {
+    // Special are the unspecified, loopback, multicast, broadcast, IPv4-mapped and link-local addresses.
     let is_special = super::is_special_address(ip) || ip.family().link_local().contains(&ip);
     !is_special && !node.service_cidr.contains(&ip)
 }

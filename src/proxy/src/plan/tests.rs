@@ -356,6 +356,7 @@ fn the_oldest_service_gets_a_frontend_unless_it_is_a_cluster_ip() {
     let mut changes = RouteChanges::new();
     let owner = |p: &ProxyPlan| p.route(&frontend(1)).map(|r| r.service.name.clone());
     let one = |s: &Arc<ServiceName>, internal| vec![(frontend(1), route_of(s, internal))];
+    // The number is the creation time of the Service, in seconds.
     plan.set_routes(&new, 20, one(&new, false), &mut changes);
     plan.set_routes(&old, 10, one(&old, false), &mut changes);
     assert_eq!(owner(&plan).as_deref(), Some("z-old"));

@@ -64,6 +64,7 @@ fn put_service(api: &FakeApi) {
 #[test]
 fn a_router_has_the_routes_of_a_node_while_it_has_endpoints() {
     let (test_node, api) = (TestNode::dual_stack(), FakeApi::default());
+    // The server responds with its name, `a`, and the client's address.
     start_server(&test_node.pods[0], "a", Ipv6Addr::UNSPECIFIED, 8080);
     let set_endpoints = |pods: &[usize]| {
         put_slice_of_pods(&api, "s", pods);

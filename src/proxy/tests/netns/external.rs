@@ -19,6 +19,7 @@ use crate::node::{
 #[test]
 fn node_ports_masquerade_unless_the_external_traffic_policy_is_local() {
     let node_port_spec = json!({"type": "NodePort", "ports": ports_with_node_port(30080)});
+    // The Service is named `s`, and has the cluster IP 10.96.0.20.
     let (test_node, api, _proxy) = node_with_service(&node_port_spec, &[0, 1]);
     let (servers, clients) =
         servers_and_clients(|| tcp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT));

@@ -1,6 +1,7 @@
 //! Regression tests for upstream's problems with many Services and endpoints. `make bench` measures the time.
 //!
 //! They run in network namespaces. The node has the pods `a` and `b`, with the indexes 0 and 1, which respond with their name.
+//! Its name is `n1`; endpoints on `n2` are remote. `scaled_count` reduces a number on slow machines.
 
 use serde_json::json;
 

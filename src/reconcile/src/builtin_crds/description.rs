@@ -22,7 +22,7 @@ struct Line<'a> {
 
 type Groups<'a> = BTreeMap<&'a str, &'a [Line<'a>]>;
 
-/// The definitions, by their order in the description.
+/// The CustomResourceDefinitions of a bundle (one API group), in the order of its `definition_source`, which is in the format above.
 pub(super) fn definitions(bundle: &DefinitionBundle) -> Vec<Value> {
     let lines = bundle
         .definition_source

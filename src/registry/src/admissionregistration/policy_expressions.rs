@@ -143,6 +143,7 @@ impl PolicyExpressions {
             variable_indexes: BTreeMap::new(),
             errors: BTreeMap::new(),
         };
+        // The objects and `params` have the CEL type `dyn`; `params` is declared only if the spec has a `paramKind`.
         // Messages cannot use `authorizer`, and match conditions cannot use `variables`.
         let for_messages = base_environment(ObjectTypes::dynamic(spec));
         let for_conditions = with_authorizer(for_messages.clone());

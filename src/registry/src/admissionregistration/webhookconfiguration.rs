@@ -50,6 +50,7 @@ impl Strategy for WebhookConfiguration {
     fn default(&self, object: &mut Value) {
         for hook in items_mut(object, "webhooks") {
             default_text(hook, "failurePolicy", "Fail");
+            // The match criteria are `matchPolicy`, the namespace and object selectors, and the rules in the listed fields.
             default_match_criteria(hook, &["rules"]);
             default_int(hook, "timeoutSeconds", TIMEOUT_DEFAULT_SECONDS);
             if self.mutating {

@@ -182,6 +182,7 @@ impl Strategy for DaemonSet {
             .into_iter()
             .chain(optional_counts)
             .collect();
+        // No count may be negative. The last argument is empty: no count is an upper bound of another.
         validate_status_counts(
             &mut errors,
             new.get("status").unwrap_or(&Value::Null),

@@ -286,6 +286,7 @@ fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
             }
         }
         other => {
+            // Upstream shows the whole strategy as the value, with the field names of its Go struct.
             let go_json = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(other));
             errors.push(invalid_with_go_value(
                 at,

@@ -142,6 +142,7 @@ impl Strategy for CronJob {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        // Warns about the pod template, and about the name of a new CronJob, which is the prefix of its pods' names.
         template_and_name_warnings(&["spec", "jobTemplate", "spec", "template"], new, old)
     }
 

@@ -1,5 +1,7 @@
 //! Defaults of pod specs (upstream's `SetDefaults_PodSpec`, `SetDefaults_Container`, `SetDefaults_Volume` and others).
 //! Part of the API server; no I/O.
+//!
+//! A default is set if the field is missing or null. The helpers for strings and integers also replace `""` and 0.
 
 use kontiki_api::object::{get, is_true, text};
 use serde_json::{Value, json};

@@ -18,6 +18,7 @@ impl Strategy for ResourceClaimTemplate {
         KindOptions {
             returns_deleted_object: true,
             label_and_annotation_validations_per_update: 4,
+            // Validation can take long, so it runs in a way that does not block other requests.
             has_costly_validation: true,
             ..KindOptions::default()
         }

@@ -17,6 +17,7 @@ pub(crate) struct VolumeAttachment;
 
 static COLUMNS: [Column; 6] = [
     NAME,
+    // A string column with the OpenAPI format `name`.
     object_name_column(
         "Attacher",
         "attacher indicates the name of the volume driver that MUST handle this request. This is the name returned by GetPluginName().",

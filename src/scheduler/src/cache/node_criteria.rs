@@ -28,7 +28,7 @@ pub struct NodeCriteria {
 pub(super) struct MatchingNodesCache(Vec<(NodeCriteria, Arc<[bool]>)>);
 
 impl MatchingNodesCache {
-    /// The nodes that fulfil the criteria. `fulfils` is only called for new criteria.
+    /// The nodes that fulfil the criteria. `nodes` has `None` at each index without a Node object. `fulfils` is only called for new criteria.
     pub(super) fn get<'a>(
         &mut self,
         criteria: NodeCriteria,

@@ -109,10 +109,11 @@ struct PodGroup {
 pub(super) struct PodCounts {
     /// Groups by namespace.
     groups: HashMap<String, HashMap<GroupKey, PodGroup>>,
-    /// The index of each filter in `counted`.
+    /// The id of each filter: its index in `counts_by_filter_id`.
     filters: HashMap<Arc<PodFilter>, usize>,
     /// Each tracked filter with its counts.
     counts_by_filter_id: Vec<(Arc<PodFilter>, Arc<NodeCounts>)>,
+    /// Finds the ids of the filters whose first selector may match a pod's labels.
     index: SelectorIndex,
 }
 

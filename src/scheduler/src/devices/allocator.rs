@@ -4,7 +4,9 @@
 //! list of picked devices, and it has a work budget. An *alternative* is one way to satisfy a request (its `exactly`, or a subrequest), a
 //! *candidate* is a device that the node can access, and a *pick* assigns a candidate to an alternative.
 
+// Checks whether one more device can be picked: its use by other claims, taints, capacity, counters and constraints.
 mod fit;
+// Builds the `AllocationResult` of a claim from the picks.
 mod result;
 #[cfg(test)]
 mod tests;
@@ -192,6 +194,7 @@ impl<'a> Search<'a> {
                     let selectors = selectors.map_err(|e| {
                         invalid_claim_error(claim, &format!(": CEL compile error: {e}"))
                     })?;
+                    // Allocating `selector_results` counts as one unit of work for every 16 candidates.
                     self.spend_budget(1 + selectors.len() + self.candidates.len() / 16)?;
                     self.alternatives.push(Alternative {
                         claim_index: index,
@@ -311,6 +314,7 @@ impl<'a> Search<'a> {
         let earlier_picks = self.picks.len();
         for candidate in 0..self.candidates.len() {
             self.spend_budget(1)?;
+            // A device without enough capacity for the request is not among the selected ones.
             if !self.matches_selectors(alternative, candidate)?
                 || self.capacity_to_consume(spec, candidate).is_none()
             {

@@ -1,5 +1,7 @@
 //! Extended resources that are backed by a DeviceClass (upstream's `DRAExtendedResource`). Plans the ResourceClaim that the scheduler
 //! creates for a pod on a node without a device plugin for them. No I/O.
+//!
+//! The *alternatives* of a device request are its `exactly`, or the entries of its `firstAvailable`.
 
 use std::collections::BTreeSet;
 

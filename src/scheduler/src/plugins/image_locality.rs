@@ -23,6 +23,7 @@ pub fn score(pod: &Pod, nodes: &[&NodeInfo], cache: &SchedulerCache) -> Vec<i64>
     }
     let all_nodes = cache.node_order().len();
     let score_node = |info: &&NodeInfo| {
+        // The cache also has entries for nodes that do not exist but have pods assigned.
         let Some(node) = &info.node else {
             return 0;
         };

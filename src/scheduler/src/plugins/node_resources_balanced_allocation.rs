@@ -49,6 +49,7 @@ mod tests {
 
     #[test]
     fn a_pod_that_balances_the_use_has_a_higher_score() {
+        // The node has 4 CPUs and 8 GiB of memory. `node` and `pod` take a name, labels and a spec.
         let (n, mut info) = node_without_pods(node("n", &json!({}), &json!({})));
         let requesting = |cpu: &str, memory: &str| {
             pod(

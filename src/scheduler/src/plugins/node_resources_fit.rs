@@ -146,6 +146,7 @@ mod tests {
     use super::super::testing::{node, node_without_pods, pod};
     use super::*;
 
+    // `pod` and `node` take a name, labels and a spec. A node has 4 CPUs, 8 GiB of memory and room for 110 pods.
     fn requesting(cpu: &str, memory: &str) -> Pod {
         pod(
             "p",

@@ -7,7 +7,7 @@ use crate::cluster_event::ClusterEvent;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
-/// Rejects nodes with a `NoSchedule` or `NoExecute` taint that the pod does not tolerate.
+/// Rejects nodes with a `NoSchedule` or `NoExecute` taint that the pod does not tolerate. Preemption cannot resolve that.
 pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
     let forbids_scheduling = |effect: &str| matches!(effect, NO_SCHEDULE | NO_EXECUTE);
     if node
@@ -46,6 +46,7 @@ mod tests {
 
     #[test]
     fn taints_reject_or_score_by_their_effect() {
+        // `node` and `pod` take a name, labels and a spec.
         let n = |effect: &str| {
             node(
                 "n",

@@ -119,6 +119,7 @@ mod tests {
 
     #[test]
     fn a_pod_runs_in_a_zone_of_its_volume() {
+        // `node` takes a name, labels and a spec; so does `pod`.
         let in_zone = |name: &str, zone: &str| node(name, &json!({ZONE_LABEL: zone}), &json!({}));
         let nodes = vec![
             node("a", &json!({}), &json!({})),

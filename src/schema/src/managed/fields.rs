@@ -160,6 +160,7 @@ impl FieldSet {
     pub(super) fn with_declared_ancestors(mut self, cursor: Option<SchemaCursor<'_>>) -> FieldSet {
         let children = std::mem::take(&mut self.children);
         for (step, child) in children {
+            // `field` also finds the values of a map, which are not declared properties.
             let (declared, below) = match step.strip_prefix("f:") {
                 Some(name) => (
                     cursor.and_then(|s| s.declared_property(name)).is_some(),

@@ -25,7 +25,7 @@ pub(super) enum Body {
 pub(super) enum Response {
     /// An object of this definition.
     Object(String),
-    /// A list that can be watched.
+    /// A list or watch event of this definition, from an operation that can stream a watch.
     List(String),
     /// Text.
     Text,

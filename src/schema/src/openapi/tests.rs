@@ -171,6 +171,7 @@ fn the_protobuf_form_has_the_same_content() {
         returns_deleted_object: |_| false,
         version: "v1.36.2",
     };
+    // No aggregated APIs are merged in. The field numbers are those of gnostic's `OpenAPIv2.proto`: 9 is `definitions`, 31 a vendor extension.
     let bytes = api.v2_protobuf(&[]);
     let top = length_delimited_fields(&bytes);
     assert_eq!(

@@ -19,6 +19,7 @@ const METRIC: &str = "apiserver_admission_step_admission_duration_seconds_sum{";
 /// most plugins handle).
 pub(super) async fn compare(servers: &[ServerUnderTest], print: Print<'_>) -> Result<()> {
     print("admission without webhooks, one client (goal 20 us):");
+    // The bodies of the creations. The empty string is the resourceVersion.
     let [config_map, pod]: [fn(usize) -> Bytes; 2] = [|n| CONFIG_MAPS.object(n, ""), pod];
     for (name, plural, object) in [
         ("create a ConfigMap", "configmaps", config_map),

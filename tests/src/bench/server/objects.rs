@@ -70,6 +70,7 @@ impl Collection {
         let metadata = format!(
             r#"{{"name":"bench-{n}","resourceVersion":"{revision}","labels":{{"app":"bench"}}}}"#
         );
+        // `after` holds the resourceVersion that is replaced, so that every update changes the object.
         let data = format!(
             r#"{{"after":"{revision}","payload":"{}"}}"#,
             "x".repeat(1000)

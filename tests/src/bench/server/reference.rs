@@ -32,6 +32,7 @@ impl UpstreamServer {
         let dir = tempfile::Builder::new()
             .prefix("kontiki-bench-reference-")
             .tempdir()?;
+        // One member, with its files below the temporary directory.
         let etcd = Etcd::start(&std::env::temp_dir(), 1)?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT));
         let (ca, tokens) = (Ca::create("reference")?, Ca::create("tokens")?);

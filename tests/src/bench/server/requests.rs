@@ -112,6 +112,7 @@ impl<'a> LoadClients<'a> {
         &mut self,
     ) -> Result<[(&'static str, OperationStats); 3]> {
         let collection = self.collection;
+        // `collection.object(n, resource_version)` is the body of object number `n`. The version is empty for a create.
         let created = RefCell::new(Vec::new());
         let request = |n| {
             (

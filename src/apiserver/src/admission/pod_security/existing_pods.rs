@@ -27,6 +27,7 @@ pub(super) fn warnings(
 ) -> Vec<String> {
     let (mut prioritized, mut others): (Vec<CheckedPod>, Vec<CheckedPod>) = Default::default();
     let (mut controllers, mut exempt_count) = (HashSet::new(), 0);
+    // The count includes the pods that are not visited after the closure has returned false.
     let pod_count = objects.for_each_in_namespace_while("", "pods", namespace, &mut |pod| {
         if is_exempt(pod) {
             exempt_count += 1;

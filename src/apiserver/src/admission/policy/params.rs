@@ -22,6 +22,7 @@ pub(super) fn resolve(
     let (Some((api_version, kind)), Some(reference)) = (&policy.param_kind, &binding.params) else {
         return Ok(vec![None]);
     };
+    // `kind_versions` finds the served resources, and converts objects between their API versions.
     let Some(resource) = cx.kind_versions.resource_for_kind(api_version, kind) else {
         return Err(format!(
             "paramKind kind `{api_version}, Kind={kind}` not known"

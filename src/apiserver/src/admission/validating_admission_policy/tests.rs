@@ -1,4 +1,6 @@
 //! Unit tests of the `ValidatingAdmissionPolicy` plugin: actions, match criteria and parameters. No I/O.
+//!
+//! `fake_reader` takes the objects of the cluster, each as group, plural, namespace and content.
 
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectReader, UserInfo};

@@ -34,7 +34,8 @@ pub(crate) trait KindVersions: Send + Sync {
         Ok(None)
     }
 
-    /// Converts an object of this resource to its stored form: checked against the schema, pruned and defaulted.
+    /// Converts an object of this resource to its stored form: checked against the schema, pruned and defaulted. `strictness` says how
+    /// unknown fields are reported (`fieldValidation`).
     ///
     /// # Errors
     /// The object does not match the schema of the kind.

@@ -105,6 +105,7 @@ impl Fixture {
 
     fn configure(&self, issuers: &[Value]) {
         let text = configuration(issuers).to_string();
+        // `https://own` is the issuer of the cluster's service account tokens, which no configured issuer may be.
         let configuration = AuthenticationConfiguration::parse(&text, &["https://own".into()]);
         self.jwt.configure(configuration.expect("it is valid"));
     }
@@ -319,6 +320,7 @@ fn rsa_signatures_are_verified() {
     for token in include_str!("tests/rsa_tokens.txt").lines() {
         let jwt = UnverifiedJwt::parse(token).expect("a token");
         assert!(keys.has_signed(&jwt), "{}", jwt.header("alg"));
+        // Changes the claim name `sub` to `suc` in the base64 of the payload.
         let changed = token.replacen("zdWIi", "zdWMi", 1);
         let jwt = UnverifiedJwt::parse(&changed);
         assert!(jwt.is_none_or(|jwt| !keys.has_signed(&jwt)));

@@ -54,6 +54,7 @@ impl RuleTranslator<'_> {
                     }
                     (None, None) => 1_000_000,
                 };
+                // `None`: a mirror has no cookie for session affinity.
                 match self.resolve_backend(&mirror.backend_ref, None) {
                     Ok(backend) => Some(Filter::Mirror {
                         backend,

@@ -95,6 +95,7 @@ impl PodWorkers {
                 max: TERMINATION_RETRY.max,
             },
         };
+        // A success is recorded as a failure too, so that the deletion is not repeated before the retry delay has passed.
         self.record_pod_operation_result(state, &Err::<(), ()>(()), retry);
     }
 }

@@ -109,6 +109,7 @@ impl PodWorkers {
             })?;
         }
         if found.is_none() && policy != PullPolicy::Always {
+            // A pull is recorded on disk before it begins. The image is absent, so a record that an interrupted pull has left is obsolete.
             inner.pulled_images.clear_interrupted_pull(named);
         }
         let is_allowed = |credentials: &[PullCredentials]| {
@@ -216,10 +217,12 @@ impl PodWorkers {
             Ok(listed) => {
                 let ids = listed.images.into_iter().map(|i| i.id);
                 let present: BTreeSet<String> = ids.chain([found.id.clone()]).collect();
+                // This also removes the records of images that are no longer on the node.
                 pull.finish(&found.id, credentials, &present);
             }
             Err(e) => {
                 tracing::warn!(error = error_chain(&e), "cannot list the images");
+                // The pull stays on record as unfinished, so the next pod has to pull the image to prove its access.
                 pull.keep_unverified();
             }
         }

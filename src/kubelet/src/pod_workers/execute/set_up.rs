@@ -32,6 +32,7 @@ impl PodWorkers {
             return;
         }
         let result = self.try_set_up(state, pod).await;
+        // A failure delays the next attempt, and a success resets the delay.
         self.record_pod_operation_result(state, &result, SET_UP_RETRY);
         match result {
             Ok(volume_paths) => {
@@ -66,6 +67,7 @@ impl PodWorkers {
             fs::create_dir_all(dir).map_err(|e| format!("cannot create {}: {e}", dir.display()))?;
         }
         self.create_cgroup(state, pod)?;
+        // Saves the resources that the node has granted to the pod, for the next start of the kubelet.
         inner.allocations.save(&metadata.uid, &pod_dir);
         let trimmed_pod = without_unused_volumes(pod);
         let references = ConfigReferences::from_volumes(&trimmed_pod);

@@ -171,6 +171,7 @@ async fn events_name_the_ignored_fields_of_an_iscsi_volume() {
 async fn a_container_does_not_start_before_the_services_are_listed() {
     let api = kontiki_reconcile::fake::FakeApi::default();
     api.stop_serving(known::services());
+    // The closure could change the kubelet's configuration.
     let kubelet = TestKubelet::start_with_api(api, |_| {});
     kubelet.put_pod("p", json!({}), &json!({}));
     kubelet

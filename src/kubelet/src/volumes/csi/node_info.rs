@@ -93,7 +93,7 @@ impl CsiPlugin {
         self.set_driver(driver, Some(entry)).await
     }
 
-    /// Undoes [`CsiPlugin::install_driver`], except for the labels, which volumes may refer to.
+    /// Undoes [`CsiPlugin::publish_driver_node_info`], except for the labels, which volumes may refer to.
     pub(super) async fn uninstall_driver(&self, driver: &str) -> Result<(), CallError> {
         self.set_driver(driver, None).await?;
         let node = self.node().await?;

@@ -103,6 +103,7 @@ impl CsiPlugin {
         let fs_group = context.pod.spec.security_context.as_ref();
         let fs_group = fs_group.and_then(|s| s.fs_group);
         let capabilities = driver.capabilities().await?;
+        // The record on disk from which `unpublish` works. `published` is set before the driver is called.
         let mut data = VolumeData {
             name: volume.name.clone(),
             volume_handle: volume.source.volume_handle.clone(),

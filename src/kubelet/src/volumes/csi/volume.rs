@@ -51,7 +51,8 @@ impl CsiVolume {
         format!("csi-{}", sha256(&format!("{volume_handle}{driver}{node}")))
     }
 
-    /// Returns the CSI `VolumeCapability`. `group` is for drivers that set the group of files themselves.
+    /// Returns the CSI `VolumeCapability`. `has_multi_writer` is the driver's capability `SINGLE_NODE_MULTI_WRITER`. `group` is for
+    /// drivers that set the group of files themselves.
     pub(super) fn capability(
         &self,
         has_multi_writer: bool,

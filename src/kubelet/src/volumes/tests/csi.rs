@@ -7,6 +7,7 @@ use super::*;
 use crate::testing::csi_driver::{DRIVER_NAME, FakeDriver, Fault};
 use crate::testing::plugin::wait_until;
 
+// Tests of the expansion of a volume that several nodes have mounted.
 mod shared_expansion;
 
 fn storage_resource(plural: &str) -> &'static Resource {

@@ -15,7 +15,7 @@ use super::{TestCluster, check_connectivity};
 use crate::ipv6;
 use crate::support::{TIMEOUT, node_config, run_pod_network_until, source_address_seen_by_server};
 
-/// Counts the packets that leave a node outside of the tunnel.
+/// Counts the packets that leave a node outside of the tunnel, whose UDP port is 8473.
 const CLEARTEXT_RULES: [&str; 3] = [
     "add table ip seen",
     "add chain ip seen cleartext { type filter hook postrouting priority 200; }",
@@ -62,6 +62,7 @@ fn pods_communicate_encrypted_and_nodes_change_their_mode() {
     };
     let key = public_key();
     assert_eq!(key.as_str().map(str::len), Some(44));
+    // The MTU of pods: 1500 bytes, less 60 for WireGuard over IPv4.
     check_connectivity(&cluster, 1440);
 
     // The second node changes to VXLAN: neither its pods nor its address can be reached from pods of the first.

@@ -255,6 +255,7 @@ fn canonical_v2_field(section: &str, field: &str, value: Value) -> Option<Value>
     let schema = Schemas::builtin().get("autoscaling", "v2", "HorizontalPodAutoscaler")?;
     let mut object = json!({});
     object[section][field] = value;
+    // The check also brings the object into canonical form, and drops unknown fields without reporting them.
     kontiki_schema::check(schema, &mut object, Strictness::Ignore).ok()?;
     let value = object[section][field].take();
     (!value.is_null() && value != json!([])).then_some(value)
